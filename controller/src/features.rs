@@ -130,6 +130,8 @@ pub enum Feature {
     FailingConsumers,
     /// The command and the field with which a node stores the offset of a pull after that pull has returned.
     DeferredOffsets,
+    /// The calls with which processes report their settings and disks for the production checks.
+    Reports,
 }
 
 impl Feature {
@@ -187,7 +189,8 @@ impl Feature {
             | Self::KnownDeadLetters
             | Self::FailoverRoutes
             | Self::FailingConsumers
-            | Self::DeferredOffsets => 5,
+            | Self::DeferredOffsets
+            | Self::Reports => 5,
         }
     }
 }
@@ -338,6 +341,9 @@ pub const SINCE: &[(&str, &str, Feature)] = &[
     (CALLS, "45", Feature::Compaction),
     (CALLS, "46", Feature::DeliveryLimits),
     (CALLS, "47", Feature::PullOffsets),
+    (CALLS, "48", Feature::Reports),
+    (REQUESTS, "report", Feature::Reports),
+    ("answers of a controller", "report", Feature::Reports),
     (REQUESTS, "backup_status", Feature::Backup),
     (REQUESTS, "take_backup", Feature::Backup),
     ("answers of a controller", "backup", Feature::Backup),

@@ -61,6 +61,11 @@ pub enum Request {
     BackupStatus,
     /// Takes a restore point, and responds once it is in the bucket. Served only by the leader.
     TakeBackup,
+    /// Returns facts about this controller for the production checks. Any controller serves it.
+    Report {
+        /// Whether to include its settings and metrics.
+        details: bool,
+    },
 }
 
 /// A response from a controller.
@@ -89,6 +94,8 @@ pub enum Response {
     },
     /// Response to [`Request::BackupStatus`] and [`Request::TakeBackup`].
     Backup(BackupStatus),
+    /// Response to [`Request::Report`]: a `ProcessReport` of the HTTP API, as JSON.
+    Report(String),
     /// The request was not executed because another controller is the leader.
     NotLeader {
         /// `host:port` of the leader's controller port, if it is known.

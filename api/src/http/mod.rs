@@ -12,6 +12,7 @@ mod cluster;
 mod compaction;
 mod consumer;
 mod dead_letter;
+mod doctor;
 mod history;
 mod light_queue;
 pub mod link;
@@ -44,6 +45,7 @@ pub use consumer::{
 pub use dead_letter::{
     DeadLetter, DeadLetterPlace, DeadLetterQuery, DeadLetterResend, DeadLetters, ResentDeadLetter, ResentDeadLetters,
 };
+pub use doctor::{Diagnosis, DiskReport, Finding, FindingKind, ProcessReport};
 pub use history::{History, HistoryMinute, HistoryQuery};
 pub use light_queue::{LightQueue, LightQueueConsumer, LightQueueDetails, LightQueuePath, LightQueueQuery};
 pub use link::{
@@ -94,10 +96,12 @@ may_be_stale!(
     ConsumerGroup,
     Controllers,
     DeadLetters,
+    Diagnosis,
     History,
     Link,
     Message,
     Move,
+    ProcessReport,
     Moves,
     Node,
     Queues,

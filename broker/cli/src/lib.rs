@@ -12,6 +12,7 @@ mod consumer_groups;
 mod controllers;
 mod dead_letters;
 mod declared;
+mod doctor;
 mod health;
 mod keys;
 mod light_queues;
@@ -46,6 +47,7 @@ pub use controllers::ControllerVerb;
 /// For the fuzz target.
 #[doc(hidden)]
 pub use declared::file::read as read_apply_file;
+pub use doctor::DoctorArgs;
 pub use nodes::NodeVerb;
 pub use nouns::Noun;
 pub use produce::ProduceArgs;

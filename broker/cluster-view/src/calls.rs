@@ -82,6 +82,8 @@ pub enum PeerCall<'a> {
     ReserveDelivery { schedule: u64, demand: Demand },
     /// Fetches how far the node's clients have pulled each queue. Requires `Feature::PullOffsets`.
     PullOffsets,
+    /// Fetches facts about the node, with its settings and metrics if `details` is set. Requires `Feature::Reports`.
+    Report { details: bool },
 }
 
 /// A request that is forwarded, over one hop, to the leader:
@@ -162,6 +164,7 @@ mod kind {
     pub const COMPACTION_PASS: u8 = 45;
     pub const RESERVE_DELIVERY: u8 = 46;
     pub const PULL_OFFSETS: u8 = 47;
+    pub const REPORT: u8 = 48;
 }
 
 /// The kinds that [`PeerCall::decode`] reads. A test compares them with `docs/formats.md`, so a new call cannot work
@@ -191,6 +194,7 @@ pub const KINDS: &[u8] = &[
     kind::COMPACTION_PASS,
     kind::RESERVE_DELIVERY,
     kind::PULL_OFFSETS,
+    kind::REPORT,
 ];
 
 /// [`HistoryScope`] as a byte.
@@ -221,6 +225,7 @@ impl<'a> PeerCall<'a> {
         match self {
             Self::Request(ForwardedRequest { waits: true, .. })
             | Self::CheckStorage { .. }
+            | Self::Report { .. }
             | Self::CompactionPass { .. }
             | Self::ToClient(ClientRequest {
                 action: ClientAction::Call(..),
@@ -276,6 +281,7 @@ impl<'a> PeerCall<'a> {
                 put_duration(&mut out, demand.needed);
                 put_duration(&mut out, demand.wanted);
             }
+            Self::Report { details } => out.put_slice(&[kind::REPORT, u8::from(*details)]),
             Self::PullOffsets => out.put_u8(kind::PULL_OFFSETS),
             Self::PendingUploads => out.put_u8(kind::PENDING_UPLOADS),
             Self::Backup { group, request } => put_for_group(&mut out, kind::BACKUP, *group, request),
@@ -380,6 +386,9 @@ impl<'a> PeerCall<'a> {
                 },
             },
             kind::PULL_OFFSETS => Self::PullOffsets,
+            kind::REPORT => Self::Report {
+                details: *rest.first()? != 0,
+            },
             kind::PENDING_UPLOADS => Self::PendingUploads,
             kind::TO_CLIENT => Self::ToClient(ClientRequest::read(call)?),
             kind::SUBSCRIPTIONS => Self::Subscriptions {

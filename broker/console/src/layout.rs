@@ -19,7 +19,7 @@ const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; style-src 'self'; scr
      connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 
 /// The sections of the main navigation.
-const AREAS: [(&str, &str); 11] = [
+const AREAS: [(&str, &str); 12] = [
     ("/", "Overview"),
     (links::CONSUMERS, "Consumers"),
     (links::MESSAGES, "Messages"),
@@ -30,6 +30,7 @@ const AREAS: [(&str, &str); 11] = [
     (links::BACKUP, "Backup"),
     (links::LINKS, "Links"),
     (links::USERS, "Users"),
+    (links::DOCTOR, "Doctor"),
     (links::SETTINGS, "Settings"),
 ];
 

@@ -16,6 +16,7 @@ mod cluster_links;
 mod consumers;
 mod consumption;
 mod dead_letters;
+mod doctor;
 mod groups;
 mod history_charts;
 mod humanize;
@@ -87,6 +88,7 @@ fn pages() -> Router<BrokerCell> {
         .route("/console/links", page(cluster_links::show))
         .route("/console/users", page(users::list))
         .route("/console/users/{user}", page(users::one))
+        .route("/console/doctor", page(doctor::show))
         .route("/console/settings", page(settings::show))
         .route("/console/style.css", get(assets::style))
         .route("/console/script.js", get(assets::script))

@@ -12,6 +12,7 @@ pub const NODES: &str = "/console/nodes";
 pub const RAFT_GROUPS: &str = "/console/groups";
 pub const MOVES: &str = "/console/moves";
 pub const BACKUP: &str = "/console/backup";
+pub const DOCTOR: &str = "/console/doctor";
 pub const LINKS: &str = "/console/links";
 pub const USERS: &str = "/console/users";
 pub const SETTINGS: &str = "/console/settings";

@@ -16,6 +16,7 @@ pub mod consumer_groups;
 mod controllers;
 mod cutover;
 pub mod dead_letters;
+pub mod doctor;
 mod execute;
 mod field_names;
 pub mod group_changes;

@@ -7,6 +7,7 @@ mod queue_lag;
 mod rocketmq;
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use flotilla_api::http::Rate;
@@ -32,6 +33,15 @@ use self::queue_lag::QueueLags;
 use super::leader_handlers::load;
 use super::problem::Problem;
 use super::storage;
+
+/// Returns all metrics of this process in the Prometheus text format.
+pub(super) async fn collect(broker: Arc<Broker>) -> Result<String, Problem> {
+    let pull_offsets = flotilla_leader_requests::members::sharing::pull_offsets(&broker).await;
+    let light = flotilla_leader_requests::leader::light::lag::of_led(&broker).await;
+    // On a blocking thread, because it visits every queue of every consumer group.
+    let rendered = flotilla_raft_store::blocking::spawn(move || render(&broker, &pull_offsets, &light)).await;
+    rendered.map_err(|error| Problem::unavailable(format!("failed to collect metrics: {error}")))?
+}
 
 /// Renders all metrics in the Prometheus text format. `pull_offsets` tells how far consumers have pulled.
 pub fn render(

@@ -167,11 +167,6 @@ async fn readyz(State(broker_cell): State<BrokerCell>, extensions: Extensions) -
 }
 
 async fn scrape(State(broker_cell): State<BrokerCell>) -> Result<Response, Problem> {
-    let broker = broker_cell.get().ok_or_else(Problem::starting)?.clone();
-    let pull_offsets = flotilla_leader_requests::members::sharing::pull_offsets(&broker).await;
-    let light = flotilla_leader_requests::leader::light::lag::of_led(&broker).await;
-    // On a blocking thread, because it visits every queue of every consumer group.
-    let rendered = flotilla_raft_store::blocking::spawn(move || metrics::render(&broker, &pull_offsets, &light)).await;
-    let text = rendered.map_err(|error| Problem::unavailable(format!("failed to collect metrics: {error}")))??;
+    let text = metrics::collect(broker_cell.get().ok_or_else(Problem::starting)?.clone()).await?;
     Ok(([(header::CONTENT_TYPE, prometheus::TEXT_FORMAT)], text).into_response())
 }

@@ -59,6 +59,7 @@ pub async fn serve(broker: &Arc<Broker>, call: Bytes) -> Bytes {
             serde_json::to_vec(&broker.metadata.since(since)).map_or_else(|_| Bytes::new(), Bytes::from)
         }
         PeerCall::CheckStorage { marker } => flotilla_http::serve_storage_check(broker, marker).await,
+        PeerCall::Report { details } => flotilla_http::doctor::serve_report(broker, details).await,
         PeerCall::PendingUploads => flotilla_http::serve_pending_uploads(broker),
         PeerCall::ToClient(asked) => client_calls::serve(broker, asked).await.encode(),
         PeerCall::Subscriptions { consumer_group } => subscriptions::serve(broker, consumer_group),

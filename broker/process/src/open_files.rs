@@ -24,9 +24,19 @@ pub fn raise_limit() {
     }
 }
 
+/// Returns the open file limit, or `None` if there is none.
+pub fn limit() -> Option<u64> {
+    getrlimit(Resource::Nofile).current
+}
+
+/// Returns the lowest open file limit that allows this many client connections.
+pub fn needed_for(connections: usize) -> u64 {
+    connections as u64 + RESERVED.min(connections as u64)
+}
+
 /// Returns `wanted`, reduced to the number of client connections that the open file limit allows.
 pub fn connections_max(wanted: usize) -> usize {
-    let most = at_most(wanted, getrlimit(Resource::Nofile).current);
+    let most = at_most(wanted, limit());
     if most < wanted {
         warn!(
             connections_max = most,
@@ -53,6 +63,9 @@ mod tests {
         assert_eq!(at_most(20_000, Some(20_000)), 17_952);
         assert_eq!(at_most(16_384, Some(1_024)), 512);
         assert_eq!(at_most(100, Some(1_024)), 100);
+        for wanted in [100, 2_048, 16_384] {
+            assert_eq!(at_most(wanted, Some(needed_for(wanted))), wanted);
+        }
     }
 
     #[test]

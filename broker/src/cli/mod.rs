@@ -12,8 +12,8 @@ use std::io::IsTerminal;
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use flotilla_bench::BenchArgs;
 use flotilla_cli::{
-    AdminArgs, BackupScanArgs, BackupVerb, Connected, ConsumeArgs, ControllerVerb, NodeVerb, Noun, ProduceArgs,
-    example, stdout,
+    AdminArgs, BackupScanArgs, BackupVerb, Connected, ConsumeArgs, ControllerVerb, DoctorArgs, NodeVerb, Noun,
+    ProduceArgs, example, stdout,
 };
 
 /// Default log filter of `flotilla standalone`. Its nodes start one at a time, and openraft warns about unreachable
@@ -55,6 +55,8 @@ enum CliCommand {
     #[command(subcommand)]
     Node(NodeCommand),
     Controller(ControllerArgs),
+    #[command(after_help = example("doctor --ignore zones"))]
+    Doctor(DoctorArgs),
     /// Validate a configuration file and report all errors.
     #[command(after_help = example("validate /etc/flotilla/broker.toml"))]
     Validate(serve::ValidateArgs),
@@ -138,6 +140,7 @@ impl Cli {
                 ControllerCommand::Connected(verb) => verb.run(),
                 ControllerCommand::Start(args) => args.run_controller(),
             },
+            CliCommand::Doctor(args) => args.run(),
             CliCommand::Validate(args) => args.run(),
             CliCommand::Bench(args) => args.run(),
             CliCommand::Completion(args) => stdout::print(&args.script(&Self::command())),

@@ -47,6 +47,7 @@ use flotilla_controller::feed::Feed;
 use flotilla_controller::metadata::{Metadata, Policy};
 use flotilla_controller::protocol::BootstrapRecord;
 use flotilla_controller::state::Refusal;
+use flotilla_http::doctor::Reporter;
 use flotilla_node::{BoundPorts, ReservedPort, bind, spawn_common};
 use flotilla_process::clock::Clock;
 use flotilla_process::health::ProcessHealth;
@@ -364,13 +365,14 @@ impl ControllerProcess {
             };
             tasks.start(&scope, owner);
         }
+        let reporter = Reporter::of_controller(&settings, ingress_settings(&settings), stage.clone());
         let quorum = QuorumMonitor {
             name: settings.node.clone(),
             group: group.clone(),
             replica: membership.replica,
             book,
             others,
-            server,
+            server: server.clone(),
             objections: objections.clone(),
         };
         let readiness = quorum::ReadinessCheck {
@@ -399,6 +401,7 @@ impl ControllerProcess {
                 .serve_clients(&settings, name_server, stage, metrics, &addresses)
                 .await?;
         }
+        server.set_reporter(reporter);
         info!(node_id = process.name, "controller started");
         Ok(process)
     }

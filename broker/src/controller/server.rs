@@ -18,6 +18,7 @@ use flotilla_controller::state::limits::NAME_BYTES_MAX;
 use flotilla_controller::state::{Command, Refusal as CommandRefusal, Reply};
 use flotilla_controller::timeline::Revision;
 use flotilla_controller::upgrade::{UpgradeStatus, expected};
+use flotilla_http::doctor::Reporter;
 use flotilla_process::fail_point;
 use flotilla_process::task_health::TaskHealth;
 use flotilla_process::volume::Volume;
@@ -76,6 +77,7 @@ pub struct ControllerServer {
     pub backup: Arc<BackupControl>,
     /// Unset without `storage.url`.
     bucket: OnceLock<Bucket>,
+    reporter: OnceLock<Reporter>,
 }
 
 impl ControllerServer {
@@ -111,6 +113,7 @@ impl ControllerServer {
             stopping: AtomicBool::new(false),
             backup: Arc::new(BackupControl::new(settings.backup.enabled)),
             bucket: OnceLock::new(),
+            reporter: OnceLock::new(),
         }
     }
 
@@ -139,6 +142,11 @@ impl ControllerServer {
     /// Sets the bucket that [`Request::CheckStorage`] tests.
     pub fn set_bucket(&self, bucket: Bucket) {
         self.bucket.get_or_init(|| bucket);
+    }
+
+    /// Sets the source of the response to [`Request::Report`].
+    pub fn set_reporter(&self, reporter: Reporter) {
+        self.reporter.get_or_init(|| reporter);
     }
 
     fn group(&self) -> Option<&ControllerGroup> {
@@ -197,6 +205,10 @@ impl ControllerServer {
             Request::BackupStatus | Request::TakeBackup if !self.is_leader() => self.not_leader(None),
             Request::BackupStatus => self.backup.status(),
             Request::TakeBackup => self.backup.take_point().await,
+            Request::Report { details } => match self.reporter.get() {
+                Some(reporter) => Response::Report(reporter.report_as_json(details).await),
+                None => Response::Unavailable("the controller is starting".to_owned()),
+            },
             Request::Epoch => self.newest_epoch().await,
             Request::Join { name, address, volume } => self.join(name, address, volume).await,
         }

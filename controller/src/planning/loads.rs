@@ -108,12 +108,12 @@ impl Loads {
     }
 
     /// Returns the rate of a Raft group that was not attributed to a queue.
-    pub(super) fn unattributed_rate(&self, raft_group: u16) -> Rate {
+    pub fn unattributed_rate(&self, raft_group: u16) -> Rate {
         self.unattributed.get(&raft_group).copied().unwrap_or_default()
     }
 
     /// Returns the rate of a queue in this group, or `average` if the group was not measured.
-    pub(super) fn of_queue(&self, queue: QueueKey, raft_group: u16, average: Rate) -> Rate {
+    pub fn of_queue(&self, queue: QueueKey, raft_group: u16, average: Rate) -> Rate {
         let measured = self.queues.get(&queue).copied();
         measured.unwrap_or_else(|| match self.groups.contains_key(&raft_group) {
             true => Rate::default(),

@@ -4,6 +4,7 @@
 mod compaction;
 mod configuration;
 mod cutover;
+mod doctor;
 mod grpc;
 mod http;
 mod kill;

@@ -14,7 +14,7 @@ use flotilla_e2e::wait;
 use serde_json::json;
 
 /// Every page and form: the name of its pictures, its address, and a text that it shows. A new one needs a row here and no more.
-const PAGES: [(&str, &str, &str); 33] = [
+const PAGES: [(&str, &str, &str); 34] = [
     ("overview", "/", "Highest consumer lag"),
     ("overview-hour", "/?hours=1", "Replica placement"),
     ("nodes", "/console/nodes", "ready"),
@@ -47,6 +47,7 @@ const PAGES: [(&str, &str, &str); 33] = [
     ("backup", "/console/backup", "This cluster is not backed up."),
     ("links", "/console/links", "This cluster has no links."),
     ("users", "/console/users", "Create a user"),
+    ("doctor", "/console/doctor", "Risk: Anyone who reaches a port"),
     ("settings", "/console/settings", "Settings of n1"),
     ("create-topic", "/console/create-topic", "Preview"),
     ("send-message", "/console/send-message?topic=%3Cb%3E", "Preview"),

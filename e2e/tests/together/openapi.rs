@@ -135,12 +135,13 @@ fn every_openapi_operation_is_served_as_documented_and_other_methods_are_rejecte
                 .replace("{topic}/light-queues", "lite/light-queues")
                 .replace("{topic}", topic)
                 .replace("{group}", group);
-            // An empty node that is off cannot be reopened.
-            let node = if described.contains("members") || described.ends_with("reopen") {
-                without
-            } else {
-                EMPTIED
-            };
+            // An empty node that is off cannot be reopened, and sends no report.
+            let node =
+                if described.contains("members") || described.ends_with("reopen") || described.ends_with("report") {
+                    without
+                } else {
+                    EMPTIED
+                };
             if method == "post" && path.contains("/waiting/{id}") {
                 let sent = cluster
                     .client(0)

@@ -39,8 +39,9 @@ fn the_bytes_are_those_of_released_nodes() {
         let action = ClientAction::Probe;
         PeerCall::ToClient(ClientRequest { client, action })
     };
-    let calls: [(PeerCall<'_>, &[u8]); 12] = [
+    let calls: [(PeerCall<'_>, &[u8]); 13] = [
         (PeerCall::AliveMembers, b"\x02"),
+        (PeerCall::Report { details: true }, b"\x30\x01"),
         (
             PeerCall::Announces {
                 client_id: "c1",

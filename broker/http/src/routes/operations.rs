@@ -10,7 +10,9 @@ use flotilla_api::http::{
 use crate::input::{JsonBody, OptionalJsonBody, PathParams, QueryParams};
 use crate::response::ReadResult;
 use crate::route_table::{RouteTable, about};
-use crate::{backups, cluster, controllers, history, moves, nodes, raft_groups, recovery, restore, storage, upgrade};
+use crate::{
+    backups, cluster, controllers, doctor, history, moves, nodes, raft_groups, recovery, restore, storage, upgrade,
+};
 
 /// Registers the operations on the cluster, its nodes and its Raft groups.
 pub(super) fn nodes_and_groups(table: RouteTable) -> RouteTable {
@@ -19,6 +21,21 @@ pub(super) fn nodes_and_groups(table: RouteTable) -> RouteTable {
             "/v1/cluster",
             about("cluster", "Get a summary of the cluster", &[(200, "the cluster")]),
             |broker, ()| async move { Ok(cluster::cluster(&broker).await) },
+        )
+        .read(
+            "/v1/doctor",
+            about("doctor", "Check whether the cluster is fit for production", &[(200, "the findings")]),
+            |broker, ()| async move { Ok(doctor::diagnose(&broker).await) },
+        )
+        .read(
+            "/v1/nodes/{node}/report",
+            about("nodeReport", "Get the settings, disk and metrics of a node", &[(200, "its report")]),
+            |broker, PathParams(NodePath { node })| async move { doctor::node_report(&broker, &node).await },
+        )
+        .read(
+            "/v1/controllers/{controller}/report",
+            about("controllerReport", "Get the settings, disk and metrics of a controller", &[(200, "its report")]),
+            |broker, PathParams(ControllerPath { controller })| async move { doctor::controller_report(&broker, &controller).await },
         )
         .write(
             Method::POST,
