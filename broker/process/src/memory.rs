@@ -102,6 +102,14 @@ fn cgroup_limit(membership: &str, read: impl Fn(&Path) -> Option<String>) -> Opt
     files.filter_map(|file| read(&file)?.trim().parse().ok()).min()
 }
 
+/// Opts this process out of transparent huge pages, which Debian gives to all memory by default. One live buffer keeps a
+/// whole huge page resident, and mimalloc's feature `no_thp` only stops it from requesting them.
+pub fn disable_huge_pages() {
+    if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
+        tracing::warn!(%error, "failed to disable transparent huge pages; the process may need up to twice the memory");
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use flotilla_raft_store::slab::{EMPTY_MAX, SLAB_BYTES};

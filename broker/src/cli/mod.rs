@@ -6,6 +6,7 @@ mod fail_point_files;
 mod kubernetes_zone;
 mod log_filter;
 mod serve;
+mod signals;
 
 use std::io::IsTerminal;
 
@@ -124,6 +125,8 @@ impl Cli {
         tracing_subscriber::fmt()
             .with_env_filter(log_filter::parse(log)?)
             .with_writer(std::io::stderr)
+            // It would report a failed write with `eprintln!`, which panics once a pipe or terminal has closed.
+            .log_internal_errors(false)
             .with_target(server_log.is_some())
             .with_ansi(std::io::stderr().is_terminal())
             .init();

@@ -1,10 +1,9 @@
 //! Implements `flotilla standalone`, `controller start`, `node start` and `validate`.
 
 use std::collections::BTreeSet;
-use std::future::pending;
 use std::io::Write;
 use std::net::IpAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
@@ -17,13 +16,12 @@ use flotilla_config::{
     node_name_fault,
 };
 use flotilla_node::{Listeners, Node};
-use flotilla_process::open_files;
 use flotilla_process::threads::Threads;
-use flotilla_process::volume::ClaimWatcher;
-use tokio::signal::unix::{Signal, SignalKind, signal};
+use flotilla_process::{memory, open_files};
 use tokio::time::timeout;
 use tracing::{error, info, warn};
 
+use super::signals::ShutdownSignals;
 use crate::controller::{ControllerListeners, ControllerProcess, Options};
 use crate::standalone::{self, Standalone};
 
@@ -268,6 +266,7 @@ fn run_on(
     work: impl Future<Output = anyhow::Result<()>>,
 ) -> anyhow::Result<()> {
     open_files::raise_limit();
+    memory::disable_huge_pages();
     threads().context("failed to start runtime threads")?.run(work)
 }
 
@@ -422,48 +421,4 @@ fn announce(text: &str) {
     let mut out = std::io::stdout().lock();
     // A closed standard output is no reason to stop serving.
     let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
-}
-
-/// Shutdown signals: SIGTERM and SIGINT.
-struct ShutdownSignals {
-    terminate: Signal,
-    interrupt: Signal,
-    claims: Option<ClaimWatcher>,
-}
-
-impl ShutdownSignals {
-    fn listen() -> anyhow::Result<Self> {
-        let terminate = signal(SignalKind::terminate()).context("failed to install SIGTERM handler")?;
-        let interrupt = signal(SignalKind::interrupt()).context("failed to install SIGINT handler")?;
-        Ok(Self {
-            terminate,
-            interrupt,
-            claims: None,
-        })
-    }
-
-    /// From now on, treats another process's claim on the data directory as a further signal. When a terminating pod is
-    /// force-deleted, Kubernetes starts its successor without killing it any sooner.
-    fn watch_claims(&mut self, directory: &Path) {
-        self.claims = Some(ClaimWatcher::watch(directory));
-    }
-
-    /// Waits for the next signal.
-    async fn next(&mut self) {
-        let claims = self.claims.as_ref();
-        let claimed = async {
-            match claims {
-                Some(claims) => claims.wait().await,
-                None => pending().await,
-            }
-        };
-        let received = tokio::select! {
-            received = self.terminate.recv() => received,
-            received = self.interrupt.recv() => received,
-            () = claimed => Some(()),
-        };
-        if received.is_none() {
-            pending::<()>().await;
-        }
-    }
 }

@@ -11,6 +11,7 @@ mod kill;
 mod light_queues;
 mod link;
 mod nouns;
+mod operating_system;
 mod queue_move;
 mod recovery;
 mod released;
