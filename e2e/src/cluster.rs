@@ -516,6 +516,12 @@ fn end_together(children: impl Iterator<Item = OwnedChild>) -> Result<()> {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
+        // A test that returns an error does not panic, so its logs are not kept.
+        let of_nodes = self.nodes.iter_mut().filter_map(Process::failure);
+        for failure in of_nodes.chain(self.controllers.iter_mut().filter_map(Process::failure)) {
+            // Captured, and shown only if the test fails: some tests expect a process to exit.
+            eprintln!("{failure}");
+        }
         // Pending writes must finish before the directory is removed or kept.
         let _ = self.kill_everything();
         let of_nodes = self.nodes.iter().find_map(Process::violation);

@@ -212,6 +212,16 @@ impl<P> Process<P> {
         }
     }
 
+    /// Returns its exit status and the end of its log, if it exited on its own with an error.
+    pub(crate) fn failure(&mut self) -> Option<String> {
+        let status = self.ended().ok()?.filter(|status| !status.success())?;
+        Some(format!(
+            "{} ended by itself with {status}; {}",
+            self.name,
+            self.log_tail()
+        ))
+    }
+
     /// Reaps the process if it exited on its own, so that it can be launched again. Returns its name in that case.
     pub fn bury(&mut self) -> Result<Option<String>> {
         let ended = self.ended()?.is_some();

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::io::Write;
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
@@ -15,7 +15,7 @@ use flotilla_config::{
     ControllerSettings, Log, Overrides, Ports, Settings, StorageLocation, StorageTables, advertise_fault, load,
     node_name_fault,
 };
-use flotilla_node::{Listeners, Node};
+use flotilla_node::{BoundPorts, Listeners, Node};
 use flotilla_process::threads::Threads;
 use flotilla_process::{memory, open_files};
 use tokio::time::timeout;
@@ -270,6 +270,13 @@ fn run_on(
     threads().context("failed to start runtime threads")?.run(work)
 }
 
+/// Writes `ports.json`. A failure is only logged, because a process whose disk is full must run to reclaim space.
+fn record_ports(directory: &Path, name: &str, ports: BoundPorts) {
+    if let Err(error) = standalone::write_ports_of(directory, name, ports) {
+        warn!(%error, "failed to write ports.json, which may list old ports; check that the data directory is writable");
+    }
+}
+
 async fn run_broker(mut settings: Settings) -> anyhow::Result<()> {
     let mut signals = ShutdownSignals::listen()?;
     super::kubernetes_zone::fill(&mut settings);
@@ -281,7 +288,7 @@ async fn run_broker(mut settings: Settings) -> anyhow::Result<()> {
         () = signals.next() => return Ok(()),
     };
     let ports = node.ports();
-    standalone::write_ports_of(&directory, &name, ports).context("failed to write ports.json")?;
+    record_ports(&directory, &name, ports);
     let grpc = ports.grpc.map_or_else(|| "none".to_owned(), |port| port.to_string());
     announce(&format!(
         "node {name}\n  name server  {}\n  remoting     {} (and {})\n  grpc         {grpc}\n  http         {}\n  peers        {}\nready\n",
@@ -316,7 +323,7 @@ async fn run_controller(settings: ControllerSettings) -> anyhow::Result<()> {
         () = signals.next() => return Ok(()),
     };
     let ports = controller.ports();
-    standalone::write_ports_of(&directory, &name, ports).context("failed to write ports.json")?;
+    record_ports(&directory, &name, ports);
     announce(&format!(
         "controller {name}\n  controller   {}\n  name server  {}\n  http         {}\nready\n",
         ports.controller.unwrap_or_default(),

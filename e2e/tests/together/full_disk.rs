@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -251,6 +252,25 @@ fn full_disk_rejects_sends_but_serves_reads_and_allows_restart() {
     cleared.expect("the warning ends");
     room_comes_back(&cluster, &disk).expect("room comes back");
     println!("figure: D7 sends refused by a full disk: {refused}");
+}
+
+/// A replica that catches up can take the last free block while the process is still starting.
+#[test]
+fn processes_start_although_there_is_no_space_for_their_ports_file() -> Result<()> {
+    let mut cluster = Shape::of(1).controllers(1).start()?;
+    cluster.kill_everything()?;
+    for data in [cluster.nodes()[0].data(), cluster.controllers()[0].data()] {
+        // Every write to this device fails with ENOSPC.
+        symlink("/dev/full", data.join("ports.new"))?;
+    }
+    cluster.launch_all()?;
+    wait::until("both processes warn", GOES_ON_WITHIN, || {
+        let logs = [cluster.nodes()[0].logged()?, cluster.controllers()[0].logged()?];
+        let warns = |log: &String| log.contains("failed to write ports.json");
+        Ok(logs.iter().all(warns).then_some(()))
+    })?;
+    cluster.await_whole()?;
+    store_kept(&cluster)
 }
 
 /// Starts a cluster with the default `log.file_bytes`, which exceeds the disk, and these lines in `[policy]`. The first
