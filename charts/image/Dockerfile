@@ -4,19 +4,22 @@
 #
 # `make image-tar` builds the same image for this machine without a container engine.
 
-FROM rust:1.95-bookworm AS build
+FROM rust:1.95-trixie AS build
 RUN apt-get update && apt-get install -y --no-install-recommends libclang-dev && rm -rf /var/lib/apt/lists/*
 # Use this image's compiler instead of downloading the components that rust-toolchain.toml lists.
 ENV RUSTUP_TOOLCHAIN=1.95.0
 WORKDIR /source
 COPY . .
-RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/source/target \
+# Platforms build at the same time, and would overwrite each other's files in a shared cache.
+ARG TARGETPLATFORM
+RUN --mount=type=cache,id=flotilla-registry-$TARGETPLATFORM,target=/usr/local/cargo/registry,sharing=locked \
+    --mount=type=cache,id=flotilla-target-$TARGETPLATFORM,target=/source/target,sharing=locked \
     cargo build --release --locked --package flotilla-broker --bin flotilla \
     && strip --strip-debug -o /flotilla target/release/flotilla \
     && install --directory --owner=10001 --group=0 --mode=771 /data/flotilla
 
 # glibc, libstdc++ and nothing else: no shell, no package manager.
-FROM gcr.io/distroless/cc-debian12
+FROM gcr.io/distroless/cc-debian13
 COPY --from=build /flotilla /usr/local/bin/flotilla
 # Any user id can enter the working directory, and can write to it in group 0, in which OpenShift runs containers.
 COPY --from=build /data/ /var/lib/

@@ -108,7 +108,16 @@ def check(program: Path) -> list[str]:
     try:
         helm = Helm(program, server.server_port)
         installed = {name: helm.render({}, name) for name in ("default", "encrypted", "secure")}
-        checks = (needed_jobs, resized_controllers, access_of_jobs, security_is_kept, secrets_are_kept, declared_lists, released_values)
+        checks = (
+            needed_jobs,
+            resized_controllers,
+            changed_volumes,
+            access_of_jobs,
+            security_is_kept,
+            secrets_are_kept,
+            declared_lists,
+            released_values,
+        )
         return [fault for one in checks for fault in one(helm, installed)]
     finally:
         server.shutdown()
@@ -186,6 +195,19 @@ def resized_controllers(helm: Helm, installed: dict[str, Objects]) -> Iterator[s
     for (kind, name), one in helm.render(live, "nodes=1", "replicas=1", "image.tag=0.4.0").items():
         if kind == "Job" and "--controllers" in json.dumps(one):
             yield f"{name} passes a flag that release 0.4.0 does not know"
+
+
+def changed_volumes(helm: Helm, installed: dict[str, Objects]) -> Iterator[str]:
+    live = copy.deepcopy(installed["default"])
+    yield from helm.refuses("To keep it, add --set node.volume.size=20Gi.", live, "node.volume.size=40Gi")
+    yield from helm.refuses("delete statefulset mq-flotilla-controller", live, "controller.volume.size=1G")
+    yield from helm.refuses("storage class is immutable", live, "node.volume.storageClass=fast")
+    helm.render({key: one for key, one in live.items() if key != ("StatefulSet", "node")}, "node.volume.size=40Gi")
+    claim = live["StatefulSet", "node"]["spec"]["volumeClaimTemplates"][0]["spec"]
+    claim["storageClassName"] = "set-by-a-webhook"
+    for given, stored in (("1024Gi", "1Ti"), ("1.5Gi", "1536Mi"), ("1.1Gi", "1181116006400m"), ("1.1T", "1100G"), ("2000G", "2T")):
+        claim["resources"]["requests"]["storage"] = stored
+        helm.render(live, f"node.volume.size={given}")
 
 
 def access_of_jobs(helm: Helm, installed: dict[str, Objects]) -> Iterator[str]:

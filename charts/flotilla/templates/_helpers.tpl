@@ -224,6 +224,15 @@ readinessProbe:
   failureThreshold: 4
 {{- end }}
 
+{{/* A Kubernetes quantity in whole bytes. The API server rewrites `1024Gi` as `1Ti`, and `1.1Gi` in thousandths. */}}
+{{- define "flotilla.bytes" -}}
+{{- $units := dict "" 1 "m" 0.001 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "P" 1e15 "E" 1e18 }}
+{{- $units = merge $units (dict "Ki" 0x1p10 "Mi" 0x1p20 "Gi" 0x1p30 "Ti" 0x1p40 "Pi" 0x1p50 "Ei" 0x1p60) }}
+{{- $text := toString . }}
+{{- $number := regexFind "^[0-9.]+" $text }}
+{{- mulf $number (get $units (trimPrefix $number $text)) | ceil | int64 }}
+{{- end }}
+
 {{/* The volume claim and its retention policy. Takes (list $ values-of-the-component). */}}
 {{- define "flotilla.volume" -}}
 {{- $ := index . 0 -}}

@@ -54,3 +54,22 @@
 {{- fail (printf "images before 0.5.0 cannot change the number of controllers; set controllers=%s until the upgrade to a newer one is finished" .) }}
 {{- end }}
 {{- end }}
+{{- /* Kubernetes rejects a changed volume claim template, but only after the jobs have run, and without saying what to do. */}}
+{{- range $component := list "controller" "node" }}
+{{- $name := printf "%s-%s" (include "flotilla.name" $) $component }}
+{{- $wanted := (index $.Values $component).volume }}
+{{- range dig "spec" "volumeClaimTemplates" list (lookup "apps/v1" "StatefulSet" $.Release.Namespace $name) }}
+{{- if eq .metadata.name "data" }}
+{{- $orphan := printf "run `kubectl delete statefulset %s --namespace %s --cascade=orphan`, which keeps its pods, and upgrade with only this change" $name $.Release.Namespace }}
+{{- $size := toString .spec.resources.requests.storage }}
+{{- if ne (include "flotilla.bytes" $size) (include "flotilla.bytes" $wanted.size) }}
+{{- fail (printf "%[1]s.volume.size changes from %[2]s to %[3]s, but a StatefulSet's volume size is immutable. To keep it, add --set %[1]s.volume.size=%[2]s. To enlarge it, resize the claims data-%[4]s-*, %[5]s" $component $size $wanted.size $name $orphan) }}
+{{- end }}
+{{- /* Without a value, an admission webhook may have chosen the class. */}}
+{{- $class := .spec.storageClassName | default "" }}
+{{- if and $wanted.storageClass (ne $class $wanted.storageClass) }}
+{{- fail (printf "%s.volume.storageClass changes from %q to %q, but a StatefulSet's storage class is immutable. Keep the old value or, to change it for new volumes, %s" $component $class $wanted.storageClass $orphan) }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end }}
