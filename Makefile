@@ -116,6 +116,7 @@ lint: ## run clippy, shellcheck, ruff and mypy; warnings are errors
 	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings
 
 doc: ## build the API documentation; warnings are errors
+	@.ci/install build
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --workspace --no-deps --document-private-items
 
 site: ## build the manual as a searchable site in target/site, and check its links

@@ -26,11 +26,11 @@ jobs:
     env:
       CCACHE_DIR: /tmp/ccache
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
       # The runner's user owns the checkout, and the container runs as root.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       # Compiled RocksDB.
-      - uses: actions/cache@v4
+      - uses: actions/cache@v5
         with:
           path: /tmp/ccache
           key: ccache-${{ hashFiles('Cargo.lock', '.ci/unity-c++') }}

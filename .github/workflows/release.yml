@@ -28,7 +28,7 @@ jobs:
         shell: bash
     steps:
       # No cache, so that only the tagged source decides what is published.
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
         with:
           persist-credentials: false
       # The runner's user owns the checkout, and the container runs as root.

@@ -39,7 +39,7 @@ jobs:
     steps:
       - name: Free disk space for the builds
         run: rm -rf /unused/*/* && df -h .
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
         with:
           # The upgrade tests build the previous release from its commit.
           fetch-depth: 0
@@ -47,13 +47,13 @@ jobs:
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       # The RocksDB that ci.yml has compiled.
       - &rocksdb
-        uses: actions/cache/restore@v4
+        uses: actions/cache/restore@v5
         with:
           path: /tmp/ccache
           key: ccache-${{ hashFiles('Cargo.lock', '.ci/unity-c++') }}
           restore-keys: ccache-
       # The gRPC client needs Go 1.24 or later, which Debian 12 lacks.
-      - uses: actions/setup-go@v5
+      - uses: actions/setup-go@v6
         with:
           go-version: "1.26"
           cache: false
@@ -69,7 +69,7 @@ jobs:
       matrix:
         target: [sim, sim-product]
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
       - *rocksdb
       # Each run has new seeds, and a repeated run has the same ones.
       - name: make ${{ matrix.target }}
@@ -85,17 +85,17 @@ jobs:
     timeout-minutes: 120
     container: rust:1.95-bookworm
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
       - *rocksdb
       # Each run continues from the inputs that the last successful one found.
-      - uses: actions/cache@v4
+      - uses: actions/cache@v5
         with:
           path: target/fuzz/corpus
           key: fuzz-corpus-${{ github.run_id }}
           restore-keys: fuzz-corpus-
       - run: make fuzz FUZZ_SECONDS=300
       - if: failure()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v6
         with:
           name: fuzz-findings
           path: |
@@ -107,20 +107,29 @@ jobs:
     timeout-minutes: 30
     container: rust:1.95-bookworm
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
       - run: make audit
+
+  doc:
+    runs-on: ubuntu-latest
+    timeout-minutes: 60
+    container: rust:1.95-bookworm
+    steps:
+      - uses: actions/checkout@v5
+      - *rocksdb
+      - run: make doc
 
   site:
     runs-on: ubuntu-latest
     timeout-minutes: 30
     container: rust:1.95-bookworm
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: make site
         env:
           SITE_SOURCE_URL: ${{ github.server_url }}/${{ github.repository }}/blob/${{ github.sha }}
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v6
         with:
           name: site
           path: target/site
