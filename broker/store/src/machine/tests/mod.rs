@@ -40,6 +40,16 @@ use crate::testing::{files_named, flip_bit, records_in, tables};
 /// No stall lasts this long: a test that waits longer is hung.
 const HANG: Duration = Duration::from_secs(120);
 
+/// Waits for the work of a background thread. It polls, because those threads do not signal when they are done.
+#[track_caller]
+fn wait_until(what: &str, condition: impl Fn() -> bool) {
+    let until = Instant::now() + HANG;
+    while !condition() {
+        assert!(Instant::now() < until, "not within {HANG:?}: {what}");
+        std::thread::sleep(Duration::from_millis(5));
+    }
+}
+
 /// Remembers what it was told.
 #[derive(Default)]
 struct Told {

@@ -266,11 +266,9 @@ fn delivered_messages_are_reclaimed_while_others_of_their_queue_wait() {
     let after = node.reader.paged_disk_bytes().unwrap();
     assert!(after < before / 3, "{after} of {before} bytes are left");
     // RocksDB's own thread may unlink the old tables only after the compaction has returned.
-    let until = Instant::now() + HANG;
-    while node.reader.pinned_bytes().unwrap() < before {
-        assert!(Instant::now() < until, "the checkpoint does not pin the old tables");
-        std::thread::sleep(Duration::from_millis(5));
-    }
+    wait_until("the checkpoint pins the old tables", || {
+        node.reader.pinned_bytes().unwrap() >= before
+    });
     node.machine.flush().unwrap();
     assert_eq!((node.reader.pinned_bytes().unwrap(), scan(&node).len()), (0, 1_000));
 }

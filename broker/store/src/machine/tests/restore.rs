@@ -119,11 +119,9 @@ fn fallback_checkpoint_is_created_without_hard_links() {
     refuse_links(&node.directory.join("checkpoint.tmp"));
     node.apply_all(&log[..10]);
     node.machine.flush().unwrap();
-    let until = Instant::now() + HANG;
-    while node.machine.directories.newest_checkpoint().unwrap() != Some(10) {
-        assert!(Instant::now() < until, "no checkpoint");
-        std::thread::sleep(Duration::from_millis(5));
-    }
+    wait_until("the checkpoint exists", || {
+        node.machine.directories.newest_checkpoint().unwrap() == Some(10)
+    });
     let directory = node.directory.clone();
     drop(node);
     fs::remove_file(directory.join("checkpoint.tmp.tmp")).unwrap();
