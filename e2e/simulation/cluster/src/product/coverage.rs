@@ -15,6 +15,7 @@ pub enum Event {
     ExpiredMessage,
     StaleSurvivor,
     NoSurvivor,
+    CurrentSurvivorBesideEmptyGroup,
     PeriodicPointRestored,
     RefusedAdoption,
     CrashOfSecondSite,

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 
 use super::coverage::Event;
 use super::model::{CLOCKS_APART_MS, Kind, LMQ, Topic};
+use super::plan::REPLICAS;
 use super::stage::{BACKUP_RETENTION, DELETE_DELAY, Stage};
 use super::world::Site;
 use super::{Feature, operations, reading, settling};
@@ -21,13 +22,13 @@ use crate::http::items;
 const RECOVER: &str = "/v1/cluster/recover";
 const DRILL: Site = Site::Small(SmallSite::DRILL);
 
-/// One node is down for a while. Then others lose their disks, and Raft groups continue from its replicas.
+/// One node goes down, usually for a while. Then others lose their disks, and Raft groups continue from its replicas.
 pub fn recover(stage: &mut Stage<'_>) -> Result<()> {
+    let is_repeated = std::mem::replace(&mut stage.has_skipped_offsets, true);
     // "A second recovery, or one after a restore, can lose" later messages below feature level 5.
-    if stage.world.plan.has(Feature::Upgrade) && stage.has_skipped_offsets {
+    if stage.world.plan.has(Feature::Upgrade) && is_repeated {
         stage.finish_upgrade()?;
     }
-    stage.has_skipped_offsets = true;
     let replicated_at = now();
     let replicated = stage.await_replicated()?;
     let random = stage.world.random.clone();
@@ -35,14 +36,19 @@ pub fn recover(stage: &mut Stage<'_>) -> Result<()> {
     let mut lost = stage.cluster.present_nodes();
     let damaged = stage.damage.node.take().filter(|node| lost.contains(node));
     lost.retain(|node| Some(*node) != damaged);
-    let stale = random.pick(&lost);
-    stage.cluster.kill(stale, false)?;
-    stage.fall_behind(10)?;
-    if !random.one_in(8) {
-        lost.retain(|node| *node != stale);
+    let spared = random.pick(&lost);
+    stage.cluster.kill(spared, false)?;
+    // A stale survivor lacks the relayed sequence numbers of queues that moved to it while it was down. That hides outbox numbers
+    // that a Raft group without a survivor uses again. From four nodes on, one survivor usually leaves such a Raft group.
+    let is_current = is_repeated && lost.len() > REPLICAS && random.one_in(2);
+    if !is_current {
+        stage.fall_behind(10)?;
+    }
+    if is_current || !random.one_in(8) {
+        lost.retain(|node| *node != spared);
     }
     // With four nodes every Raft group then has a survivor, and some keep their quorum.
-    if lost.len() + damaged.iter().len() > 2 && !lost.contains(&stale) && random.one_in(3) {
+    if !is_current && lost.len() + damaged.iter().len() > 2 && !lost.contains(&spared) && random.one_in(3) {
         lost.remove(random.below(lost.len() as u64) as usize);
     }
     lost.extend(damaged);
@@ -56,10 +62,12 @@ pub fn recover(stage: &mut Stage<'_>) -> Result<()> {
         group["survivor"].is_string() && group["last_index"].as_u64() >= index.copied()
     };
     let has_survivors = items(&plan["groups"]).all(has_survivor);
-    let of_stale = items(&plan["groups"]).filter(|group| group["survivor"] == format!("n{stale}"));
-    let of_stale = of_stale.count();
-    let are_all_stale = has_survivors && of_stale >= replicated.len();
-    stage.world.note(Event::StaleSurvivor, of_stale > 0);
+    let of_spared = items(&plan["groups"]).filter(|group| group["survivor"] == format!("n{spared}"));
+    let of_spared = of_spared.count();
+    let are_all_spared = has_survivors && of_spared >= replicated.len();
+    stage.world.note(Event::StaleSurvivor, !is_current && of_spared > 0);
+    let is_mixed = is_current && of_spared > 0 && !has_survivors;
+    stage.world.note(Event::CurrentSurvivorBesideEmptyGroup, is_mixed);
     stage.world.note(Event::NoSurvivor, !has_survivors);
     let moves = stage.insist(Site::Main, "GET", "/v1/moves", Value::Null)?;
     stage.world.for_each_topic(|topic| {
@@ -67,7 +75,7 @@ pub fn recover(stage: &mut Stage<'_>) -> Result<()> {
         let name = if topic.name == LMQ { LMQ_TOPIC } else { &topic.name }.to_owned();
         for group in items(&plan["groups"]).filter(|group| group["topics"][&name].is_array()) {
             // A survivor may lack the keys that a compacted queue has copied from another Raft group, which has deleted them.
-            let keeps_older = has_survivor(group) && (are_all_stale || !has_moved || topic.kind != Kind::Compacted);
+            let keeps_older = has_survivor(group) && (are_all_spared || !has_moved || topic.kind != Kind::Compacted);
             let queues: Vec<u32> = items(&group["topics"][&name])
                 .filter_map(|queue| queue.as_u64()?.try_into().ok())
                 .collect();
