@@ -89,6 +89,22 @@ fn declared_file_is_applied_idempotently_exported_and_pruned() {
 }
 
 #[test]
+fn a_dead_letter_topic_gets_its_retention_from_a_file_and_is_never_pruned() {
+    let cluster = Shape::of(1).steady_leaders().auth().start().unwrap();
+    let run = |arguments: &str, input: &str| admin(&cluster, arguments, input, "");
+    let file = "topics: [{name: '%DLQ%billing', retention: {time: 30d}}, {name: '%DLQ%plain'}]";
+    assert!(run("apply -f -", file).unwrap().ends_with("changes made: 2\n"));
+    assert_eq!(run("apply -f -", file).unwrap(), "no changes\n");
+    let exported = run("export", "").unwrap();
+    let has_only_retained = exported.contains("%DLQ%billing") && !exported.contains("%DLQ%plain");
+    assert!(has_only_retained && exported.contains("30d"), "{exported}");
+    assert!(exported.contains("queues: 1\n"), "{exported}");
+    for file in [exported.as_str(), "topics: []"] {
+        assert_eq!(run("apply -f - --prune", file).unwrap(), "no changes\n");
+    }
+}
+
+#[test]
 fn a_delivery_limit_is_set_by_a_file_and_by_the_command_line() {
     let cluster = Shape::of(1).steady_leaders().auth().start().unwrap();
     let run = |arguments: &str, input: &str| admin(&cluster, arguments, input, "");

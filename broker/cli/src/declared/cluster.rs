@@ -6,6 +6,7 @@ use anyhow::ensure;
 use flotilla_api::http::{
     ConsumerGroup, Items, PasswordCheck, PasswordMatch, RaftGroup, Topic, TopicSettings, User, UserRules,
 };
+use flotilla_api::names::DLQ_PREFIX;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -120,6 +121,10 @@ pub fn execute(client: &AdminClient, change: &Change, password: Option<&str>) ->
     // A file's `retention` is complete, while the API keeps a time that is not given.
     if let Some(Value::Object(retention)) = settings.get_mut("retention") {
         retention.entry("time").or_insert(Value::Null);
+    }
+    // As the cluster would create it. The number of queues cannot be lowered later.
+    if change.action == Action::Create && change.kind == Kind::Topic && change.name.starts_with(DLQ_PREFIX) {
+        settings.entry("queues").or_insert(json!(1));
     }
     if change.new_password {
         settings.insert("password".to_owned(), json!(password));

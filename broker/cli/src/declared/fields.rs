@@ -1,7 +1,7 @@
 //! Validates the fields of an item as a node would, and normalizes them so that they can be compared with a cluster's.
 
 use flotilla_api::http::{ConsumerGroupSettings, Rule, TopicSettings, UserSettings};
-use flotilla_api::names::{DLQ_PREFIX, RETRY_PREFIX, is_system_group, is_system_topic, validate_group, validate_topic};
+use flotilla_api::names::{RETRY_PREFIX, is_system_group, is_system_topic, validate_group, validate_topic};
 use flotilla_config::{format_duration, parse_duration};
 use flotilla_controller::access::user_name_error;
 use flotilla_controller::state::limits::{QUEUES_PER_TOPIC_MAX, SOURCES_PER_RULE_MAX};
@@ -32,7 +32,7 @@ pub fn schema(kind: Kind) -> Value {
 /// Returns whether the cluster or its clients create this item, so that files neither declare nor prune it.
 pub fn is_internal(kind: Kind, name: &str) -> bool {
     match kind {
-        Kind::Topic => is_system_topic(name) || name.starts_with(RETRY_PREFIX) || name.starts_with(DLQ_PREFIX),
+        Kind::Topic => is_system_topic(name) || name.starts_with(RETRY_PREFIX),
         Kind::ConsumerGroup => is_system_group(name),
         Kind::User => false,
     }

@@ -16,15 +16,13 @@ pub type PasswordSource<'a> = &'a dyn Fn(&str, &str) -> Result<String, String>;
 
 /// Returns the valid items with their valid fields, so that these can still be checked against the cluster.
 pub fn read(text: &str, passwords: PasswordSource<'_>) -> (Declared, Vec<FileError>) {
-    let mut reader = Reader {
-        passwords,
-        errors: Vec::new(),
-    };
-    let declared = match yaml::parse(text) {
-        Ok(root) => reader.lists(root),
+    let root = match yaml::parse(text) {
+        Ok(root) => root,
         Err(error) => return (Declared::new(), vec![error]),
     };
-    (declared, reader.errors)
+    let errors = root.ambiguous_numbers(text);
+    let mut reader = Reader { passwords, errors };
+    (reader.lists(root), reader.errors)
 }
 
 struct Reader<'a> {
@@ -238,6 +236,25 @@ mod tests {
     }
 
     #[test]
+    fn a_dot_that_may_separate_thousands_is_an_error() {
+        let errors = |number| {
+            let text = format!("# é\ntopics:\n- name: t\n  limits: {{messages: {number}}}");
+            read_with_password(&text).1
+        };
+        for number in ["1.000", "250.000"] {
+            let errors = errors(number);
+            let is_reported = matches!(&errors[..], [error] if error.line == 4 && error.text.contains("thousands"));
+            assert!(is_reported, "{number}: {errors:?}");
+        }
+        for number in ["1.500", "1.000.000"] {
+            assert_eq!(errors(number).len(), 1, "{number}");
+        }
+        for number in ["1000", "1000.0", "1.000e+03"] {
+            assert_eq!(errors(number), [], "{number}");
+        }
+    }
+
+    #[test]
     fn many_aliases_and_a_final_separator_are_accepted() {
         let aliases: String = (0..200)
             .map(|n| format!("- {{name: t{n}, retention: *kept}}\n"))
@@ -261,7 +278,7 @@ mod tests {
             ("      message: 5", "unknown field `message`"),
             ("  - name: a", "already declared on line 2"),
             ("  - queues: 1", "has no name"),
-            ("  - name: '%DLQ%g'", "manages this topic itself"),
+            ("  - name: '%RETRY%g'", "manages this topic itself"),
             ("consumer_groups:", ""),
             (
                 "  - {name: g, retry_policy: {delays: [soon]}}",

@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use clap::Args;
+use flotilla_api::names::DLQ_PREFIX;
 use flotilla_api::text::decode;
 use flotilla_client::credentials::Credentials;
 use item::{Declared, Fields, Kind};
@@ -161,11 +162,19 @@ struct Exported<'a> {
     fields: &'a Fields,
 }
 
+impl Exported<'_> {
+    /// Returns whether this is a dead-letter topic without a retention of its own, as the cluster creates them.
+    fn is_plain_dead_letter_topic(&self) -> bool {
+        self.name.starts_with(DLQ_PREFIX) && self.fields.get("retention") == Some(&json!({}))
+    }
+}
+
 /// Prints a cluster's items as a file for `apply`.
 pub(super) fn export(client: &AdminClient, as_json: bool) -> anyhow::Result<()> {
     let present = cluster::read(client, Kind::ALL)?;
     let lists = present.items.iter().map(|(kind, items)| {
         let items = items.iter().map(|(name, fields)| Exported { name, fields });
+        let items = items.filter(|item| *kind != Kind::Topic || !item.is_plain_dead_letter_topic());
         (kind.list(), items.collect::<Vec<_>>())
     });
     let lists: BTreeMap<_, _> = lists.collect();

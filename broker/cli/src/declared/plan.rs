@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use flotilla_api::names::DLQ_PREFIX;
 use flotilla_controller::topic::{Aspect, TopicConfig};
 use flotilla_conversions::api_settings::{topic, warnings};
 use serde::Serialize;
@@ -101,7 +102,8 @@ impl Present {
 
     /// Returns true for the items that `--prune` never deletes.
     fn is_kept(&self, kind: Kind, name: &str) -> bool {
-        self.is_caller(kind, name) || (kind == Kind::Topic && self.audit_topic.as_deref() == Some(name))
+        let is_written_by_cluster = name.starts_with(DLQ_PREFIX) || self.audit_topic.as_deref() == Some(name);
+        self.is_caller(kind, name) || (kind == Kind::Topic && is_written_by_cluster)
     }
 }
 
@@ -261,7 +263,7 @@ mod tests {
                 (
                     Kind::Topic,
                     items(
-                        json!({ "a": { "queues": 4, "type": "normal" }, "b": { "queues": 1, "type": "lite" }, "audit": {} }),
+                        json!({ "a": { "queues": 4, "type": "normal" }, "b": { "queues": 1, "type": "lite" }, "audit": {}, "%DLQ%busy": {} }),
                     ),
                 ),
                 (Kind::ConsumerGroup, items(json!({ "busy": {} }))),
@@ -290,9 +292,16 @@ mod tests {
     }
 
     #[test]
-    fn prune_deletes_only_from_declared_lists_and_never_the_caller_or_the_audit_topic() {
+    fn prune_deletes_only_from_declared_lists_and_never_the_caller_the_audit_topic_or_dead_letters() {
         let expected = "delete topic b\ndelete user bob\n".to_owned();
         assert_eq!(planned("topics: [{name: a}]\nusers: []", true), (expected, Vec::new()));
+    }
+
+    #[test]
+    fn a_dead_letter_topic_can_be_declared() {
+        let (diff, errors) = planned("topics: [{name: '%DLQ%busy', retention: {time: 30d}}]", false);
+        assert_eq!(diff, "update topic %DLQ%busy\n  + retention: {\"time\":\"30d\"}\n");
+        assert!(errors.is_empty(), "{errors:?}");
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::de::{self, Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_json::Value;
-use serde_saphyr::Spanned;
+use serde_saphyr::{Location, Spanned};
 
 use super::item::FileError;
 
@@ -12,6 +12,8 @@ use super::item::FileError;
 pub struct Node {
     pub line: u64,
     pub content: Content,
+    /// Where the value is written.
+    location: Option<Location>,
 }
 
 pub enum Content {
@@ -38,7 +40,11 @@ pub fn parse(text: &str) -> Result<Node, FileError> {
         )),
         Ok(mut documents) => {
             let content = documents.pop().unwrap_or(Content::Scalar(Value::Null));
-            Ok(Node { line: 1, content })
+            Ok(Node {
+                line: 1,
+                content,
+                location: None,
+            })
         }
         Err(error) => {
             let line = error.location().map_or(0, |location| location.line());
@@ -51,6 +57,31 @@ impl Node {
     /// Returns whether this is a key without a value.
     pub fn is_empty(&self) -> bool {
         matches!(self.content, Content::Scalar(Value::Null))
+    }
+
+    /// Returns an error for each number such as `1.000`, which is 1 in YAML and a thousand in many languages. `text` is the
+    /// whole file.
+    pub fn ambiguous_numbers(&self, text: &str) -> Vec<FileError> {
+        match (&self.content, self.written(text)) {
+            (Content::List(items), _) => items.iter().flat_map(|item| item.ambiguous_numbers(text)).collect(),
+            (Content::Map(entries), _) => entries
+                .iter()
+                .flat_map(|(_, node)| node.ambiguous_numbers(text))
+                .collect(),
+            (Content::Scalar(Value::Number(number)), Some(written))
+                if written.ends_with(".000") && number.as_u64().is_some_and(|whole| (1..1_000).contains(&whole)) =>
+            {
+                let advice = format!("the dot in {written} does not separate thousands; write {number}000 or {number}");
+                vec![FileError::at(self.line, advice)]
+            }
+            (Content::Scalar(_), _) => Vec::new(),
+        }
+    }
+
+    fn written<'a>(&self, text: &'a str) -> Option<&'a str> {
+        let span = self.location?.span();
+        let rest = text.get(span.byte_offset()? as usize..)?;
+        rest.get(..span.byte_len()? as usize)
     }
 
     pub fn to_json(&self) -> Value {
@@ -120,6 +151,7 @@ impl<'de> Visitor<'de> for ContentVisitor {
             list.push(Node {
                 line: item.referenced.line(),
                 content: item.value,
+                location: Some(item.defined),
             });
         }
         Ok(Content::List(list))
@@ -127,9 +159,13 @@ impl<'de> Visitor<'de> for ContentVisitor {
 
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Content, A::Error> {
         let mut map = Vec::new();
-        while let Some((key, content)) = entries.next_entry::<Spanned<String>, Content>()? {
-            let line = key.referenced.line();
-            map.push((key.value, Node { line, content }));
+        while let Some((key, item)) = entries.next_entry::<Spanned<String>, Spanned<Content>>()? {
+            let node = Node {
+                line: key.referenced.line(),
+                content: item.value,
+                location: Some(item.defined),
+            };
+            map.push((key.value, node));
         }
         Ok(Content::Map(map))
     }
