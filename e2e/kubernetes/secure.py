@@ -86,6 +86,20 @@ def use_cli(trial: Trial) -> None:
     release.upgrade({})
 
 
+def change_admin_password(trial: Trial) -> None:
+    """Commands work in every pod afterwards, without a restart. All later steps use the new password."""
+    release = trial.release
+    pods, old = release.pod_ids(), secret(release, f"{NAME}-admin", "password")
+    release.shell(manual.block("kubernetes-security.md", "user update admin"))
+    with forwarded(release) as api:
+        until("the old password is refused", lambda: api.request("/v1/users", credentials=f"admin:{old}")[0] == 401, seconds=30)
+    for component in ("node", "controller"):
+        for pod in release.pod_names(component):
+            # The kubelet updates a mounted Secret within its sync period, a minute or two.
+            release.shell(f"for _ in $(seq 30); do kubectl exec {pod} -- flotilla user list && exit; sleep 10; done; exit 1")
+    expect(release.pod_ids() == pods, "a pod was replaced")
+
+
 def use_http(trial: Trial) -> str:
     release = trial.release
     with socket.socket() as free:
@@ -136,6 +150,7 @@ SCENARIO = Scenario(
         Step("declared topics and users", Sends.MUST_SUCCEED, check_declarations),
         Step("declarations changed", Sends.MUST_SUCCEED, change_declarations),
         Step("commands in a pod", Sends.MUST_SUCCEED, use_cli),
+        Step("admin password changed", Sends.MUST_SUCCEED, change_admin_password),
         Step("leaders and queues over HTTP", Sends.MUST_SUCCEED, use_http),
         Step("lag for an autoscaler", Sends.MUST_SUCCEED, read_lag),
         Step("Prometheus is read-only", Sends.MUST_SUCCEED, scrape, needs_local_cluster=True),

@@ -14,6 +14,11 @@ pub const USER: &str = "FLOTILLA_USER";
 /// The environment variable with the password.
 pub const PASSWORD: &str = "FLOTILLA_PASSWORD";
 const FILE: &str = "FLOTILLA_CREDENTIALS";
+/// The `USER:PASSWORD` with which a pod started. A pod's variables keep their values when their Secret changes, but the
+/// chart must still set them: servers and older images read them.
+const INITIAL: &str = "FLOTILLA_INITIAL_CREDENTIALS";
+/// The directory in which that Secret is mounted. Its files `username` and `password` follow the changes.
+const CURRENT: &str = "FLOTILLA_CURRENT_CREDENTIALS";
 
 /// A user name and password.
 #[derive(Clone, PartialEq, Eq)]
@@ -26,11 +31,22 @@ pub struct Credentials {
 
 impl Credentials {
     /// Loads credentials from `FLOTILLA_USER` and `FLOTILLA_PASSWORD`, or as `USER:PASSWORD` from the file named by
-    /// `FLOTILLA_CREDENTIALS`.
+    /// `FLOTILLA_CREDENTIALS`. In a pod of the chart, the current Secret replaces the values that the pod started with.
     pub fn given() -> anyhow::Result<Option<Self>> {
+        Self::from_variables(variable)
+    }
+
+    fn from_variables(variable: impl Fn(&str) -> anyhow::Result<Option<String>>) -> anyhow::Result<Option<Self>> {
         let (user, password, file) = (variable(USER)?, variable(PASSWORD)?, variable(FILE)?);
         match (user, password, file) {
-            (Some(user), Some(password), _) => Ok(Some(Self { user, password })),
+            (Some(user), Some(password), _) => match variable(CURRENT)? {
+                Some(secret) if variable(INITIAL)? == Some(format!("{user}:{password}")) => {
+                    let read = |name| read_trimmed(&Path::new(&secret).join(name), CURRENT);
+                    let (user, password) = (read("username")?, read("password")?);
+                    Ok(Some(Self { user, password }))
+                }
+                _ => Ok(Some(Self { user, password })),
+            },
             (_, _, Some(file)) => Self::from_file(Path::new(&file), FILE).map(Some),
             (None, None, None) => Ok(None),
             (Some(_), None, None) => bail!("{USER} is set but {PASSWORD} is not; set both"),
@@ -40,9 +56,8 @@ impl Credentials {
 
     /// Reads `USER:PASSWORD` from a file. `option` names the file's origin in errors.
     pub fn from_file(file: &Path, option: &str) -> anyhow::Result<Self> {
-        let failed = || format!("{option}: failed to read {}", file.display());
-        let text = decode(&std::fs::read(file).with_context(failed)?).with_context(failed)?;
-        let parts = trim_blank_lines(&text).split_once(':');
+        let text = read_trimmed(file, option)?;
+        let parts = text.split_once(':');
         let (user, password) =
             parts.with_context(|| format!("{option}: {} must contain USER:PASSWORD", file.display()))?;
         Ok(Self {
@@ -55,6 +70,12 @@ impl Credentials {
     pub fn signer(&self) -> Signer {
         Signer::new(&self.user, &self.password)
     }
+}
+
+fn read_trimmed(file: &Path, option: &str) -> anyhow::Result<String> {
+    let failed = || format!("{option}: failed to read {}", file.display());
+    let text = decode(&std::fs::read(file).with_context(failed)?).with_context(failed)?;
+    Ok(trim_blank_lines(&text).to_owned())
 }
 
 /// Reads an environment variable, treating an empty value as unset.
@@ -78,6 +99,30 @@ impl fmt::Debug for Credentials {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_mounted_secret_replaces_only_the_variables_that_the_pod_started_with() {
+        let secret = tempfile::tempdir().unwrap();
+        std::fs::write(secret.path().join("username"), "admin").unwrap();
+        std::fs::write(secret.path().join("password"), "new\n").unwrap();
+        let given = |(user, password, initial): (&str, &str, Option<&str>)| {
+            let variables = [
+                (USER, Some(user)),
+                (PASSWORD, Some(password)),
+                (FILE, None),
+                (CURRENT, secret.path().to_str()),
+                (INITIAL, initial),
+            ];
+            let variables = std::collections::BTreeMap::from(variables);
+            let found = Credentials::from_variables(|name| Ok(variables[name].map(str::to_owned)));
+            let found = found.unwrap().unwrap();
+            format!("{}:{}", found.user, found.password)
+        };
+        assert_eq!(given(("admin", "old", Some("admin:old"))), "admin:new");
+        assert_eq!(given(("admin", "typed", Some("admin:old"))), "admin:typed");
+        assert_eq!(given(("shop", "old", Some("admin:old"))), "shop:old");
+        assert_eq!(given(("admin", "old", None)), "admin:old");
+    }
 
     #[test]
     fn credentials_file_is_parsed_and_errors_omit_the_secret() {

@@ -12,6 +12,9 @@ trust the pod's own certificate, because not every issuer writes `ca.crt`; image
 - name: {{ $name }}
   valueFrom: { secretKeyRef: { name: {{ include "flotilla.userSecret" $ }}, key: {{ $key }} } }
 {{- end }}
+{{- /* Those variables keep their values when the Secret changes, so commands in a pod prefer the mounted Secret to them. */}}
+- { name: FLOTILLA_INITIAL_CREDENTIALS, value: "$(FLOTILLA_USER):$(FLOTILLA_PASSWORD)" }
+- { name: FLOTILLA_CURRENT_CREDENTIALS, value: /etc/flotilla-admin }
 {{- end }}
 {{- end }}
 

@@ -126,6 +126,9 @@ key_file = "/etc/flotilla-auth/key"
 {{- if include "flotilla.keySecret" . }}
 - { name: auth, mountPath: /etc/flotilla-auth, readOnly: true }
 {{- end }}
+{{- if include "flotilla.auth" . }}
+- { name: admin-user, mountPath: /etc/flotilla-admin, readOnly: true }
+{{- end }}
 {{- end }}
 
 {{- define "flotilla.secretVolumes" -}}
@@ -140,5 +143,11 @@ key_file = "/etc/flotilla-auth/key"
 {{- with include "flotilla.keySecret" . }}
 - name: auth
   secret: { secretName: {{ . }}, items: [{ key: key, path: key }] }
+{{- end }}
+{{- if include "flotilla.auth" . }}
+- name: admin-user
+  secret:
+    secretName: {{ include "flotilla.userSecret" . }}
+    items: [{ key: username, path: username }, { key: password, path: password }]
 {{- end }}
 {{- end }}
