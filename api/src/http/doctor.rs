@@ -46,6 +46,8 @@ pub enum FindingKind {
     Machines,
     /// The loss of one zone does so, or a node has no zone.
     Zones,
+    /// A zone has fewer nodes than another, and as many replicas.
+    UnevenZones,
     /// A process accepts clients that do not authenticate.
     Authentication,
     /// A process accepts clients without TLS.

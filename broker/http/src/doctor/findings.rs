@@ -151,6 +151,7 @@ pub(super) fn find(facts: &Facts) -> Vec<Finding> {
     all.extend(redundancy(&facts.cluster));
     all.extend(machines(facts));
     all.extend(zones(facts));
+    all.extend(uneven_zones(&facts.cluster));
     all.extend(PROCESS_CHECKS.iter().flat_map(|check| check.run(facts)));
     all.extend(backup(facts));
     all.extend(free_space(facts));
@@ -305,6 +306,39 @@ fn machines(facts: &Facts) -> Vec<Finding> {
         )
     };
     critical.into_iter().map(describe).collect()
+}
+
+/// Finds the zones that hold a replica of every Raft group on fewer nodes than another zone has. Placement cannot avoid
+/// that: two replicas in a larger zone would let its outage stop the group.
+fn uneven_zones(cluster: &Cluster) -> Vec<Finding> {
+    let staying = cluster.nodes.iter().filter(|node| !node.evacuating && !node.evacuated);
+    let zoned = staying.filter(|node| !node.zone.is_empty());
+    let zones = by_key(zoned.map(|node| (node.zone.as_str(), node.node.as_str())));
+    let most = zones.values().map(Vec::len).max().unwrap_or(0);
+    let has_one_replica_of_each = |nodes: &[&str]| {
+        let replicas = |group| {
+            voters(group)
+                .filter(|member| nodes.contains(&member.node.as_str()))
+                .count()
+        };
+        !cluster.groups.is_empty() && cluster.groups.iter().all(|group| replicas(group) == 1)
+    };
+    if !zones.values().all(|nodes| has_one_replica_of_each(nodes)) {
+        return Vec::new();
+    }
+    let describe = |(zone, nodes): (&&str, &Vec<&str>)| {
+        let names = list(nodes);
+        finding(
+            FindingKind::UnevenZones,
+            format!(
+                "Zone {zone} keeps a copy of all data on {names}, while another zone spreads its copy over {most} nodes."
+            ),
+            "The smallest zone limits the storage and the send rate of the cluster.",
+            "Give every zone the same number of nodes, for example 3, 6 or 9 nodes in three zones.",
+        )
+    };
+    let smaller = zones.iter().filter(|(_, nodes)| nodes.len() < most);
+    smaller.map(describe).collect()
 }
 
 fn zones(facts: &Facts) -> Vec<Finding> {

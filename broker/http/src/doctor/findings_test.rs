@@ -173,6 +173,28 @@ fn each_fault_causes_its_finding_and_no_other() {
 }
 
 #[test]
+fn five_nodes_in_three_zones_are_uneven_and_six_are_not() {
+    let mut facts = fit();
+    let add_node = |facts: &mut Facts, zone: usize| {
+        facts.cluster.nodes.push(Node {
+            node: format!("n{}", zone + 3),
+            zone: format!("z{zone}"),
+            ..Node::default()
+        });
+    };
+    add_node(&mut facts, 1);
+    add_node(&mut facts, 2);
+    let found = find(&facts);
+    let is_expected =
+        matches!(&found[..], [one] if one.kind == FindingKind::UnevenZones && one.message.contains("all data on n3,"));
+    assert!(is_expected, "{found:#?}");
+    add_node(&mut facts, 3);
+    assert_eq!(find(&facts), []);
+    facts.cluster.nodes[5].evacuating = true;
+    assert_eq!(find(&facts), found);
+}
+
+#[test]
 fn a_shorter_retention_or_a_size_limit_makes_traffic_fit() {
     let remedies: [Change; 5] = [
         |facts| queue(facts).kept_ms = Some(HOUR_MS),

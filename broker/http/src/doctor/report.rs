@@ -76,7 +76,7 @@ impl Reporter {
             requires_peer_tls: settings.tls.peers == TlsMode::Enforcing,
             flushes_async: settings.log.flush == Flush::Async,
             home_address: settings.home_address.clone(),
-            retention_ms: policy.retention_hours.saturating_mul(3_600_000),
+            retention_ms: policy.retention_ms(),
             retention_bytes: policy.retention_bytes,
             backup_interval_ms: settings.backup.interval().as_millis() as u64,
             clock_agrees: broker.is_none_or(|broker| broker.clock.verdict() == ClockVerdict::Correct),
