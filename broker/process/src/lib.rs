@@ -1,5 +1,6 @@
 //! Process-level facilities that nodes and controllers share, independent of cluster logic.
 
+mod cgroup;
 pub mod clock;
 pub mod dns;
 pub mod fail_point;

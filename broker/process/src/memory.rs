@@ -4,13 +4,9 @@
 //! It is read once, so resizing a container has no effect on a running process. About half remains for everything that
 //! [`MemoryBudgets`] does not list: code, stacks, in-memory indexes and connections.
 
-use std::path::Path;
 use std::sync::OnceLock;
 
-/// The cgroup mount point.
-const CGROUP_ROOT: &str = "/sys/fs/cgroup";
-/// Lists the cgroups of this process.
-const MEMBERSHIP: &str = "/proc/self/cgroup";
+use crate::cgroup;
 
 const MIB: u64 = 1 << 20;
 
@@ -72,34 +68,7 @@ pub fn budgets() -> &'static MemoryBudgets {
 pub fn limit() -> u64 {
     let memory = rustix::system::sysinfo();
     let machine = (memory.totalram as u64).saturating_mul(u64::from(memory.mem_unit).max(1));
-    let read = |path: &Path| std::fs::read_to_string(path).ok();
-    let membership = read(Path::new(MEMBERSHIP)).unwrap_or_default();
-    cgroup_limit(&membership, read).map_or(machine, |limit| limit.min(machine))
-}
-
-/// Returns the smallest limit of the cgroups in `membership` and their ancestors.
-fn cgroup_limit(membership: &str, read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
-    let files = membership.lines().flat_map(|line| {
-        let mut parts = line.splitn(3, ':').skip(1);
-        let (controllers, group) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
-        let (directory, limits) = match controllers {
-            // Above `memory.high` a process is throttled almost to a halt.
-            "" => (Path::new(CGROUP_ROOT).to_owned(), &["memory.max", "memory.high"][..]),
-            _ if controllers.split(',').any(|name| name == "memory") => {
-                (Path::new(CGROUP_ROOT).join("memory"), &["memory.limit_in_bytes"][..])
-            }
-            _ => return Vec::new(),
-        };
-        // In a container the path may be a host path, of which only a part is mounted.
-        let groups = Path::new(group.trim_start_matches('/')).ancestors();
-        let groups: Vec<_> = groups.map(|group| directory.join(group)).collect();
-        let files = groups
-            .iter()
-            .flat_map(|group| limits.iter().map(|file| group.join(file)));
-        files.collect::<Vec<_>>()
-    });
-    // A cgroup without a limit reports `max`, or a number larger than any memory.
-    files.filter_map(|file| read(&file)?.trim().parse().ok()).min()
+    cgroup::memory_limit().map_or(machine, |limit| limit.min(machine))
 }
 
 /// Opts this process out of transparent huge pages, which Debian gives to all memory by default. One live buffer keeps a
@@ -115,43 +84,6 @@ mod tests {
     use flotilla_raft_store::slab::{EMPTY_MAX, SLAB_BYTES};
 
     use super::*;
-
-    fn limit_of(membership: &str, files: &[(&str, &str)]) -> Option<u64> {
-        cgroup_limit(membership, |path| {
-            let found = files.iter().find(|(name, _)| Path::new(name) == path);
-            found.map(|(_, text)| format!("{text}\n"))
-        })
-    }
-
-    #[test]
-    fn smallest_limit_in_cgroup_hierarchy_applies() {
-        let version_2 = [
-            ("/sys/fs/cgroup/pods/memory.max", "900"),
-            ("/sys/fs/cgroup/pods/one/memory.max", "max"),
-        ];
-        assert_eq!(limit_of("0::/pods/one", &version_2), Some(900));
-        let slowed = ("/sys/fs/cgroup/pods/one/memory.high", "800");
-        assert_eq!(
-            limit_of("0::/pods/one", &[version_2[0], version_2[1], slowed]),
-            Some(800)
-        );
-        let version_1 = [
-            ("/sys/fs/cgroup/memory/memory.limit_in_bytes", "9223372036854771712"),
-            ("/sys/fs/cgroup/memory/pod/memory.limit_in_bytes", "700"),
-        ];
-        assert_eq!(limit_of("9:cpu,memory:/pod\n0::/", &version_1), Some(700));
-    }
-
-    #[test]
-    fn container_limit_is_read_from_cgroup_root() {
-        let files = [("/sys/fs/cgroup/memory/memory.limit_in_bytes", "500")];
-        assert_eq!(
-            limit_of("4:memory:/kubepods/pod7/c1\n1:name=systemd:/", &files),
-            Some(500)
-        );
-        assert_eq!(limit_of("0::/", &[("/sys/fs/cgroup/memory.max", "600")]), Some(600));
-        assert_eq!(limit_of("0::/", &[]), None);
-    }
 
     #[test]
     fn budgets_use_at_most_two_thirds_of_memory_limit() {

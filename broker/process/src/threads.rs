@@ -16,6 +16,8 @@ use tokio::net::TcpStream;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::task::JoinSet;
 
+use crate::cgroup;
+
 /// Tokio's environment variable that overrides the number of processors to use.
 const PROCESSORS: &str = "TOKIO_WORKER_THREADS";
 /// The maximum number of Raft threads, regardless of the processor count. Additional Raft groups share them.
@@ -81,7 +83,7 @@ impl Threads {
 
 fn processors() -> io::Result<usize> {
     let Some(text) = std::env::var_os(PROCESSORS) else {
-        return Ok(std::thread::available_parallelism().map_or(1, NonZeroUsize::get));
+        return Ok(available_processors());
     };
     let number = text.to_str().and_then(|text| text.parse().ok()).map(NonZeroUsize::get);
     number.ok_or_else(|| {
@@ -89,6 +91,19 @@ fn processors() -> io::Result<usize> {
             "invalid {PROCESSORS} value {text:?}: expected a positive integer"
         ))
     })
+}
+
+fn available_processors() -> usize {
+    // The standard library rounds a quota down, which would leave 1.9 cores without a Raft thread.
+    match (cgroup::cpu_quota(), rustix::thread::sched_getaffinity(None)) {
+        (Some(quota), Ok(allowed)) => quota.min(allowed.count() as usize).max(1),
+        _ => std::thread::available_parallelism().map_or(1, NonZeroUsize::get),
+    }
+}
+
+/// Returns the number of dedicated threads for Raft groups.
+pub fn raft_threads() -> usize {
+    RAFT_THREADS.get().map_or(0, Vec::len)
 }
 
 /// Builds a multi-threaded runtime even for one worker, because only that flavor supports `block_in_place`.
