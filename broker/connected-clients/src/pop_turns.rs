@@ -7,7 +7,6 @@
 //! While a queue has a backlog, a pop releases the lock as soon as it is proposed, and leaves its cursor for the next
 //! one. Such pops form a *pipeline* and can share a log entry. Apply rejects a pop whose predecessor failed.
 
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
@@ -116,9 +115,7 @@ impl PopTurns {
     }
 
     fn turn(&self, group: &str, topic: &str, queue: u32) -> (u64, &Turn<PopPipeline>) {
-        let mut hasher = DefaultHasher::new();
-        (group, topic, queue).hash(&mut hasher);
-        let key = hasher.finish();
+        let key = crate::hash((group, topic, queue));
         (key, &self.turns[key as usize % TURNS])
     }
 
