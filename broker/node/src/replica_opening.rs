@@ -11,7 +11,7 @@ use flotilla_controller::features::Feature;
 use flotilla_controller::metadata::RaftGroup;
 use flotilla_controller::recovery::GroupRecovery;
 use flotilla_process::threads::RaftThread;
-use flotilla_process::{fail_point, memory};
+use flotilla_process::{fail_point, memory, threads};
 use flotilla_raft_store::blocking;
 use flotilla_raft_store::disk::files::FileDisk;
 use flotilla_raft_store::group::GroupConfig;
@@ -100,7 +100,10 @@ pub(super) async fn open(
     let state_directory = directory.join(STATE);
     let mut settings = MachineSettings::default();
     if let Some(disk) = DiskUsage::of(&broker.settings.data) {
-        settings.kv = KvSettings::for_reserve(disk.reserve_bytes(broker.settings.policy.disk_used_percent_max));
+        let policy = &broker.settings.policy;
+        settings.kv = KvSettings::for_reserve(disk.reserve_bytes(policy.disk_used_percent_max));
+        flotilla_store::kv::allow_threads(threads::raft_threads(), disk.reject_below_bytes(policy))
+            .context("failed to start the threads of the state store")?;
     }
     if !config.flush_sync {
         // Applied entries may not be on disk yet, and a power loss during a flush would leave the state ahead of its log.

@@ -28,7 +28,7 @@ pub use cursor::Cursor;
 use flotilla_raft_store::blocking;
 use flotilla_raft_store::format::{Format, NewerFormat};
 use options::{BLOOM_BITS, options};
-pub use options::{KvSettings, limit_memory};
+pub use options::{KvSettings, allow_threads, limit_memory};
 use parking_lot::Mutex;
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::properties::PropName;

@@ -60,7 +60,7 @@ impl DiskUsage {
 
     /// Returns the free space below which sends are rejected. Deletion can be slower than the producers, and a replica
     /// whose disk has no space at all closes.
-    fn reject_below_bytes(self, policy: &Policy) -> u64 {
+    pub fn reject_below_bytes(self, policy: &Policy) -> u64 {
         match policy.on_disk_pressure {
             OnDiskPressure::Refuse => self.reserve_bytes(policy.disk_used_percent_max),
             OnDiskPressure::Delete => self.free_bytes_min(),

@@ -70,7 +70,7 @@ pub(super) fn sweep(
     max: usize,
     is_gone: impl Fn(KeyHit) -> bool,
 ) -> io::Result<(Vec<u8>, usize)> {
-    let mut cursor = kv.cursor(vec![ARCHIVE_KEY], after_prefix(vec![ARCHIVE_KEY]));
+    let mut cursor = kv.cursor_uncached(vec![ARCHIVE_KEY], after_prefix(vec![ARCHIVE_KEY]));
     let mut is_valid = match from {
         [] => cursor.seek_to_first()?,
         from => cursor.seek(from)?,

@@ -1,10 +1,11 @@
-//! Configures RocksDB: the table format, and the memory that the stores of a process share.
+//! Configures RocksDB: the table format, and the memory and threads that the stores of a process share.
 
+use std::io;
 use std::sync::OnceLock;
 
 use rocksdb::{
-    BlockBasedIndexType, BlockBasedOptions, Cache, ChecksumType, DBCompressionType, DataBlockIndexType, LogLevel,
-    Options, WriteBufferManager,
+    BlockBasedIndexType, BlockBasedOptions, Cache, ChecksumType, DBCompressionType, DataBlockIndexType, Env, LogLevel,
+    LruCacheOptions, Options, WriteBufferManager,
 };
 
 /// RocksDB table format version. The first release wrote it, and RocksDB 10.4 reads nothing higher. Raise it only when
@@ -20,6 +21,11 @@ const INDEX_RESTART_INTERVAL: i32 = 16;
 
 /// Number of level-0 tables at which RocksDB stalls writes until a compaction has ended.
 pub(super) const LEVEL0_TABLES_STOP: i32 = 36;
+
+/// Minimum size of a shard of the block cache. The Bloom filter of a table is one block of up to 3 MiB, and a block that
+/// does not fit into its shard is read again by every lookup. RocksDB's default allows shards of 512 KiB.
+const SHARD_BYTES_MIN: usize = 16 << 20;
+const SHARDS_MAX: usize = 64;
 
 /// Memory shared by all stores of this process.
 struct SharedBudget {
@@ -45,11 +51,34 @@ fn shared_budget() -> &'static SharedBudget {
 
 impl SharedBudget {
     fn new(block_cache: usize, memtables: usize) -> Self {
+        let mut cache = LruCacheOptions::default();
+        cache.set_capacity(block_cache);
+        cache.set_num_shard_bits(shard_bits(block_cache) as i32);
         Self {
-            blocks: Cache::new_lru_cache(block_cache),
+            blocks: Cache::new_lru_cache_opts(&cache),
             memtables: WriteBufferManager::new_write_buffer_manager(memtables, false),
         }
     }
+}
+
+/// Returns the base-2 logarithm of the number of shards of a block cache.
+fn shard_bits(block_cache: usize) -> u32 {
+    (block_cache / SHARD_BYTES_MIN).clamp(1, SHARDS_MAX).ilog2()
+}
+
+/// Lets up to `threads` stores of this process flush at the same time. As many may compact, if their new tables fit into
+/// the `reserve_bytes` that sends leave free: see [`KvSettings::for_reserve`]. By default, all stores share one thread
+/// for each.
+pub fn allow_threads(threads: usize, reserve_bytes: u64) -> io::Result<()> {
+    let mut shared = Env::new().map_err(io::Error::other)?;
+    shared.set_high_priority_background_threads(threads.max(1) as i32);
+    shared.set_low_priority_background_threads(compaction_threads(threads, reserve_bytes) as i32);
+    Ok(())
+}
+
+fn compaction_threads(threads: usize, reserve_bytes: u64) -> u64 {
+    let fitting = reserve_bytes / (RESERVE_TABLES * TABLE_BYTES_MAX);
+    fitting.min(threads as u64).max(1)
 }
 
 /// Memory and file limits of one store.
@@ -68,13 +97,15 @@ pub struct KvSettings {
 /// RocksDB's default size of a table, and the least that a small disk gets.
 const TABLE_BYTES_MAX: u64 = 64 << 20;
 const TABLE_BYTES_MIN: u64 = 128 << 10;
+/// The part of a disk's reserve that one compaction thread needs, in tables.
+const RESERVE_TABLES: u64 = 64;
 
 impl KvSettings {
     /// Returns the settings for a disk on which sends leave `reserve_bytes` free. A compaction writes about a dozen tables
     /// before it deletes any, and checkpoints keep the old ones for longer. All that must fit into half of the reserve.
     pub fn for_reserve(reserve_bytes: u64) -> Self {
         let (table_bytes, default) = (
-            (reserve_bytes / 64).clamp(TABLE_BYTES_MIN, TABLE_BYTES_MAX),
+            (reserve_bytes / RESERVE_TABLES).clamp(TABLE_BYTES_MIN, TABLE_BYTES_MAX),
             Self::default(),
         );
         Self {
@@ -143,4 +174,25 @@ pub(super) fn options(settings: &KvSettings) -> Options {
     options.set_stats_dump_period_sec(0);
     options.set_stats_persist_period_sec(0);
     options
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shard_of_the_block_cache_holds_several_filters_of_the_largest_table() {
+        // The records of the queue index are the smallest, with more than 24 bytes each.
+        let filter_bytes = (TABLE_BYTES_MAX as f64 / 24.0 * BLOOM_BITS / 8.0) as usize;
+        for mib in [16, 51, 102, 256, 1_024] {
+            assert!((mib << 20) >> shard_bits(mib << 20) > 4 * filter_bytes, "{mib} MiB");
+        }
+        assert_eq!(shard_bits(1_024 << 20), 6);
+    }
+
+    #[test]
+    fn each_compaction_thread_has_room_in_the_reserve() {
+        let threads = |(threads, gib): (usize, u64)| compaction_threads(threads, gib << 30);
+        assert_eq!([(0, 100), (8, 1), (8, 9), (8, 100)].map(threads), [1, 1, 2, 8]);
+    }
 }

@@ -20,6 +20,8 @@ use crate::disk_usage::DiskUsage;
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// Archived message keys scanned per batch. The sweep continues while more than a tenth of a batch is removed.
 const SWEEP_BATCH_KEYS: usize = 10_000;
+/// Maximum number of rounds without a sweep, about ten minutes.
+const SKIPPED_SWEEPS_MAX: u32 = 63;
 /// Bytes rewritten before the checkpoints are renewed.
 const REWRITTEN_MAX: u64 = 1 << 30;
 /// Minimum reclaimable space that justifies a compaction while the disk is short of space.
@@ -31,6 +33,30 @@ pub struct ArchiveCompaction {
     usage: ArchiveUsage,
     /// Keys up to this one have been scanned.
     keys_to: Vec<u8>,
+    backoff: SweepBackoff,
+}
+
+/// Backs off exponentially while sweeps remove nothing. Keys are sorted by hash, so a batch is a sample of all of them.
+#[derive(Default)]
+struct SweepBackoff {
+    pause_rounds: u32,
+    skipped_rounds: u32,
+}
+
+impl SweepBackoff {
+    /// Counts a round, and returns whether it sweeps.
+    fn next_round(&mut self) -> bool {
+        self.skipped_rounds += 1;
+        self.skipped_rounds > self.pause_rounds
+    }
+
+    fn record_sweep(&mut self, removed: usize) {
+        self.skipped_rounds = 0;
+        self.pause_rounds = match removed {
+            0 => (2 * self.pause_rounds + 1).min(SKIPPED_SWEEPS_MAX),
+            _ => 0,
+        };
+    }
 }
 
 impl Task<OnReplica> for ArchiveCompaction {
@@ -47,14 +73,12 @@ impl Task<OnReplica> for ArchiveCompaction {
 }
 
 async fn sweep_and_compact(data: &Path, replica: &Replica, progress: &mut ArchiveCompaction) -> io::Result<()> {
-    let mut removed = SWEEP_BATCH_KEYS;
-    while removed > SWEEP_BATCH_KEYS / 10 {
-        let from = std::mem::take(&mut progress.keys_to);
-        let swept = replica.read_state(move |state| state.sweep_archive(&from, SWEEP_BATCH_KEYS));
-        (progress.keys_to, removed) = swept.await?;
+    let is_under_pressure = replica.disk_pressure_at.lock().is_some();
+    if is_under_pressure || progress.backoff.next_round() {
+        let removed = sweep(replica, &mut progress.keys_to).await?;
+        progress.backoff.record_sweep(removed);
     }
     let usage = replica.read_state(StateReader::archive_usage).await?;
-    let is_under_pressure = replica.disk_pressure_at.lock().is_some();
     let is_due = match is_under_pressure {
         true => usage.would_reclaim(PRESSURE_RECLAIMABLE_BYTES_MIN, &progress.usage),
         false => usage.should_compact(&progress.usage),
@@ -63,6 +87,20 @@ async fn sweep_and_compact(data: &Path, replica: &Replica, progress: &mut Archiv
         progress.usage = replica.read_state(StateReader::archive_usage).await?;
     }
     Ok(())
+}
+
+/// Deletes the keys of removed messages after `keys_to`, and advances it. Returns the number of deleted keys.
+async fn sweep(replica: &Replica, keys_to: &mut Vec<u8>) -> io::Result<usize> {
+    let mut total = 0;
+    loop {
+        let from = std::mem::take(keys_to);
+        let swept = replica.read_state(move |state| state.sweep_archive(&from, SWEEP_BATCH_KEYS));
+        let (next, removed) = swept.await?;
+        (*keys_to, total) = (next, total + removed);
+        if removed <= SWEEP_BATCH_KEYS / 10 {
+            return Ok(total);
+        }
+    }
 }
 
 /// Reclaims the space of all expired messages. Returns false if the disk has too little free space to do so.
@@ -95,5 +133,22 @@ pub(super) async fn renew_checkpoints(replica: &Replica) -> io::Result<()> {
     match replica.state.checkpoints_pin_files() {
         true => Err(io::Error::other("failed to renew checkpoints")),
         false => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sweeps_become_rare_until_one_removes_a_key() {
+        let mut backoff = SweepBackoff::default();
+        let mut rounds_until_sweep = |removed| {
+            let rounds = (1..).find(|_| backoff.next_round()).unwrap();
+            backoff.record_sweep(removed);
+            rounds
+        };
+        let rounds = [0, 0, 0, 0, 0, 0, 0, 1, 1, 0, 0].map(&mut rounds_until_sweep);
+        assert_eq!(rounds, [1, 2, 4, 8, 16, 32, 64, 64, 1, 1, 2]);
     }
 }

@@ -2,6 +2,7 @@
 //! `make scale` runs them at the sizes N and 10 N, prints the ratios and enforces their goals.
 
 mod delayed;
+mod idle;
 mod long_polls;
 mod refill;
 mod retained;

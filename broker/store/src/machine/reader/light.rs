@@ -153,7 +153,7 @@ impl StateReader {
     /// at which to resume (empty at the end) and the number of deleted records. Blocking.
     pub fn sweep_light_index(&self, from: &[u8], max: usize) -> io::Result<(Vec<u8>, usize)> {
         let kv = self.shared.kv()?;
-        let mut cursor = kv.cursor(vec![LIGHT_INDEX], after_prefix(vec![LIGHT_INDEX]));
+        let mut cursor = kv.cursor_uncached(vec![LIGHT_INDEX], after_prefix(vec![LIGHT_INDEX]));
         match from {
             [] => cursor.seek_to_first()?,
             from => cursor.seek(from)?,
