@@ -61,12 +61,16 @@ impl Verb for ControllerVerb {
     }
 }
 
+pub(super) fn controller_path(name: &str) -> String {
+    format!("{LIST_PATH}/{}", path_part(name))
+}
+
 pub(super) fn remove(client: &AdminClient, name: &str) -> anyhow::Result<Value> {
-    client.delete(&format!("{LIST_PATH}/{}", path_part(name)))
+    client.delete(&controller_path(name))
 }
 
 pub(super) fn admit(client: &AdminClient, name: &str) -> anyhow::Result<Value> {
-    client.post(&format!("{LIST_PATH}/{}/admit", path_part(name)), &json!({}))
+    client.post(&format!("{}/admit", controller_path(name)), &json!({}))
 }
 
 fn wait_until_gone(client: &AdminClient, name: &str, mut shown: Value) -> anyhow::Result<Value> {

@@ -9,7 +9,8 @@ use flotilla_api::text::escape_controls;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use super::admin_client::{AdminClient, parse, path_part};
+use super::admin_client::{AdminClient, node_path, parse};
+use super::controllers::controller_path;
 use super::session::Connection;
 use super::stdout;
 
@@ -80,10 +81,10 @@ fn line(finding: &Value) -> String {
 fn write_bundle(client: &AdminClient, file: &Path) -> anyhow::Result<()> {
     let summary = client.get("/v1/cluster")?;
     let Cluster { nodes, controllers, .. } = parse(&summary)?;
-    let report = |kind: &str, name: &str| format!("/v1/{kind}/{}/report", path_part(name));
+    let processes = (nodes.iter().map(|node| node_path(&node.node)))
+        .chain(controllers.iter().map(|one| controller_path(&one.node)));
     let paths = (BUNDLED.into_iter().chain(OPTIONAL).map(str::to_owned))
-        .chain(nodes.iter().map(|node| report("nodes", &node.node)))
-        .chain(controllers.iter().map(|one| report("controllers", &one.node)));
+        .chain(processes.map(|process| format!("{process}/report")));
     let mut bundle = Map::from_iter([("/v1/cluster".to_owned(), summary)]);
     for path in paths {
         let response = match OPTIONAL.contains(&path.as_str()) {

@@ -361,10 +361,16 @@ impl Settings {
             return self.advertise.clone();
         }
         match self.listen_address() {
-            Some(address) if address.is_unspecified() => {
-                rustix::system::uname().nodename().to_string_lossy().into_owned()
-            }
+            Some(address) if address.is_unspecified() => host_name(),
             _ => self.listen.clone(),
+        }
+    }
+
+    /// Returns the name of the machine that this process runs on: `machine`, or else the host name.
+    pub fn machine_name(&self) -> String {
+        match self.machine.as_str() {
+            "" => host_name(),
+            machine => machine.to_owned(),
         }
     }
 
@@ -419,6 +425,10 @@ fn host_and_port(given: &str, port: u16) -> (String, u16) {
     with_port()
         .filter(|_| !whole)
         .unwrap_or_else(|| (given.to_owned(), port))
+}
+
+fn host_name() -> String {
+    rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
 
 #[cfg(test)]

@@ -67,10 +67,7 @@ impl Reporter {
         let replicas = broker.map(|broker| broker.replicas.all()).unwrap_or_default();
         disk.archive_bytes = replicas.iter().map(|replica| replica.state.archive_bytes()).sum();
         ProcessReport {
-            machine: match settings.machine.as_str() {
-                "" => rustix::system::uname().nodename().to_string_lossy().into_owned(),
-                machine => machine.to_owned(),
-            },
+            machine: settings.machine_name(),
             requires_authentication: settings.auth.enabled,
             requires_client_tls: settings.tls.mode == TlsMode::Enforcing,
             requires_peer_tls: settings.tls.peers == TlsMode::Enforcing,

@@ -103,6 +103,7 @@ impl InFlightRequests {
     /// Returns until when the connection is not read because its sends queue.
     /// A connection that has also pulled or popped is always read.
     pub fn pushed_back_until(&self) -> Option<Instant> {
+        // `is_full` saves most requests a reading of the clock.
         if self.is_consumer || !self.window.is_full() {
             return None;
         }
