@@ -29,7 +29,7 @@ spring-boot: maven
 	cd $@ && mvn --batch-mode --quiet spring-boot:run
 
 go:
-	@command -v go >/dev/null || { echo "go is missing: install Go 1.24 or later; Debian 12's is too old" >&2; exit 1; }
+	@command -v go >/dev/null || { echo "go is missing: install Go 1.27 or later from https://go.dev/dl" >&2; exit 1; }
 	$(FLOTILLA) cluster apply --file $@/cluster.yaml
 	cd $@ && go run .
 
@@ -39,7 +39,7 @@ python canary: venv
 
 maven:
 	@command -v mvn >/dev/null && command -v javac >/dev/null || \
-		{ echo "Maven or a JDK is missing; on Debian: sudo apt install maven default-jdk-headless" >&2; exit 1; }
+		{ echo "Maven or a JDK is missing: install JDK 25 and Maven 3.10" >&2; exit 1; }
 
 venv: $(VENV)/installed
 

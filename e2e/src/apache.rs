@@ -43,7 +43,7 @@ const OLD_VERSION: &str = "4.9.7";
 const PLAIN_ACL_VERSION: &str = "5.2.0";
 /// A broker starts in 10 s, and in 45 s on a busy machine.
 const STARTED_WITHIN: Duration = Duration::from_secs(180);
-/// The store unmaps its files through classes that Java 17 hides.
+/// The store unmaps its files through classes that Java hides.
 const OPENS: &str = "--add-opens=java.base/java.nio=ALL-UNNAMED --add-opens=java.base/sun.nio.ch=ALL-UNNAMED \
                      --add-opens=java.base/jdk.internal.ref=ALL-UNNAMED --add-opens=java.base/java.lang=ALL-UNNAMED";
 /// No request fails only because the machine stalls.

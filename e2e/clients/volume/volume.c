@@ -11,15 +11,15 @@
 #include <time.h>
 #include <unistd.h>
 
-static const long NANOS_PER_SECOND = 1000000000;
+static constexpr long NANOS_PER_SECOND = 1'000'000'000;
 static long write_nanos;
 static long *count;
 
-__attribute__((constructor)) static void start(void) {
+[[gnu::constructor]] static void start() {
     const char *micros = getenv("VOLUME_US");
     const char *path = getenv("VOLUME_COUNT");
     int file = micros && path ? open(path, O_RDWR) : -1;
-    count = mmap(NULL, sizeof *count, PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);
+    count = mmap(nullptr, sizeof *count, PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);
     if (count == MAP_FAILED) {
         fputs("failed to start the emulated volume: set VOLUME_US, and VOLUME_COUNT to a file of 8 bytes\n", stderr);
         _exit(1);
@@ -37,7 +37,7 @@ static void finish(struct timespec time) {
     time.tv_nsec %= NANOS_PER_SECOND;
     // The default slack would add 50 microseconds. Zero restores it.
     prctl(PR_SET_TIMERSLACK, 1);
-    while (clock_nanosleep(CLOCK_MONOTONIC, TIMER_ABSTIME, &time, NULL) == EINTR) {
+    while (clock_nanosleep(CLOCK_MONOTONIC, TIMER_ABSTIME, &time, nullptr) == EINTR) {
     }
     prctl(PR_SET_TIMERSLACK, 0);
     errno = saved;

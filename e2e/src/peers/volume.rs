@@ -26,7 +26,7 @@ impl Volume {
         let directory = build_folder()?;
         let (built, library) = (NamedTempFile::new_in(&directory)?, directory.join("e2e-volume.so"));
         let flags = [
-            "-O2", "-Wall", "-Wextra", "-Werror", "-shared", "-fPIC", SOURCE, "-ldl", "-o",
+            "-std=c23", "-O2", "-Wall", "-Wextra", "-Werror", "-shared", "-fPIC", SOURCE, "-ldl", "-o",
         ];
         packages::run(Command::new("cc").args(flags).arg(built.path()))?;
         built.persist(&library)?;

@@ -1,7 +1,7 @@
 // The official Go client of the gRPC protocol.
 module flotilla/client
 
-go 1.24
+go 1.27
 
 require github.com/apache/rocketmq-clients/golang/v5 v5.1.3
 
