@@ -20,7 +20,7 @@ jobs:
     timeout-minutes: 90
     container:
       # Debian with the Rust of rust-toolchain.toml; .ci/run installs everything else.
-      image: rust:1.95-bookworm
+      image: rust:1.100-trixie
       # Some tests create network namespaces and mount file systems, and CI fails if they have to be skipped.
       options: --privileged
     env:

@@ -20,7 +20,7 @@ jobs:
       packages: write
     container:
       # The oldest supported Debian: the binaries need at least the C library that they are built with.
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # `make release-test` installs the files in root file systems of its own.
       options: --privileged
     defaults:

@@ -26,8 +26,8 @@ jobs:
     # A cold run takes about 130 minutes on 2 cores.
     timeout-minutes: 300
     container:
-      # Debian with the Rust of rust-toolchain.toml; the make targets install everything else but Go.
-      image: rust:1.95-bookworm
+      # Debian with the Rust of rust-toolchain.toml; the make targets install everything else but Go and Node.js.
+      image: rust:1.100-trixie
       # Tests create network namespaces, mounts and control groups, and fail if they have to be skipped. Only the host's root
       # control group can give its children memory and I/O limits. Chromium needs more shared memory than the default.
       options: --privileged --cgroupns=host --shm-size=2g --init
@@ -52,10 +52,13 @@ jobs:
           path: /tmp/ccache
           key: ccache-${{ hashFiles('Cargo.lock', '.ci/unity-c++') }}
           restore-keys: ccache-
-      # The gRPC client needs Go 1.24 or later, which Debian 12 lacks.
+      # Debian's Go and Node.js are older than the tests require.
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - uses: actions/setup-go@v6
         with:
-          go-version: "1.26"
+          go-version: "1.27"
           cache: false
       - run: make test-all
 
@@ -63,7 +66,7 @@ jobs:
     runs-on: ubuntu-latest
     # A seed of sim-product takes about 11 s of CPU time.
     timeout-minutes: 300
-    container: rust:1.95-bookworm
+    container: rust:1.100-trixie
     strategy:
       fail-fast: false
       matrix:
@@ -83,7 +86,7 @@ jobs:
   fuzz:
     runs-on: ubuntu-latest
     timeout-minutes: 120
-    container: rust:1.95-bookworm
+    container: rust:1.100-trixie
     steps:
       - uses: actions/checkout@v5
       - *rocksdb
@@ -105,7 +108,7 @@ jobs:
   audit:
     runs-on: ubuntu-latest
     timeout-minutes: 30
-    container: rust:1.95-bookworm
+    container: rust:1.100-trixie
     steps:
       - uses: actions/checkout@v5
       - run: make audit
@@ -113,7 +116,7 @@ jobs:
   doc:
     runs-on: ubuntu-latest
     timeout-minutes: 60
-    container: rust:1.95-bookworm
+    container: rust:1.100-trixie
     steps:
       - uses: actions/checkout@v5
       - *rocksdb
@@ -122,7 +125,7 @@ jobs:
   site:
     runs-on: ubuntu-latest
     timeout-minutes: 30
-    container: rust:1.95-bookworm
+    container: rust:1.100-trixie
     steps:
       - uses: actions/checkout@v5
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"

@@ -4,10 +4,10 @@
 #
 # `make image-tar` builds the same image for this machine without a container engine.
 
-FROM rust:1.95-trixie AS build
+FROM rust:1.100-trixie AS build
 RUN apt-get update && apt-get install -y --no-install-recommends libclang-dev && rm -rf /var/lib/apt/lists/*
 # Use this image's compiler instead of downloading the components that rust-toolchain.toml lists.
-ENV RUSTUP_TOOLCHAIN=1.95.0
+ENV RUSTUP_TOOLCHAIN=1.100.1
 WORKDIR /source
 COPY . .
 # Platforms build at the same time, and would overwrite each other's files in a shared cache.

@@ -68,11 +68,12 @@ pub fn build_folder() -> Result<PathBuf> {
     Ok(profile.parent().context("find Cargo's target directory")?.to_owned())
 }
 
-/// `target/debug` or `target/release`: test binaries and examples are one directory below it.
+/// `target/debug` or `target/release`. Cargo puts test binaries and examples at different depths below it.
 fn profile_directory() -> Result<PathBuf> {
     let test = std::env::current_exe().context("find the path of this binary")?;
-    let directory = test.ancestors().nth(2).context("find the directory of this build")?;
-    Ok(directory.to_owned())
+    let is_profile = |path: &&Path| path.ends_with("debug") || path.ends_with("release");
+    let directory = test.ancestors().find(is_profile);
+    Ok(directory.context("find the directory of this build")?.to_owned())
 }
 
 impl<P> Process<P> {

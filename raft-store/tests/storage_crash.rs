@@ -332,7 +332,7 @@ impl Model {
                 ..between
             }
             .agrees(found)
-            && after.complete.map_or(0, |complete| complete) <= found.last.map_or(0, |last| last.index)
+            && after.complete.unwrap_or(0) <= found.last.map_or(0, |last| last.index)
             && self.vote == after.vote
             && self.purged == after.purged
     }

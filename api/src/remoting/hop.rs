@@ -36,7 +36,8 @@ pub fn encode(command: &RemotingCommand, out: &mut BytesMut) {
     out.put_u32(entries.len() as u32);
     let spans_start = out.len();
     out.resize(spans_start + entries.len() * FIELD_BYTES, 0);
-    for (chunk, (key, value)) in out[spans_start..].chunks_exact_mut(FIELD_BYTES).zip(entries) {
+    let (chunks, _) = out[spans_start..].as_chunks_mut::<FIELD_BYTES>();
+    for (chunk, (key, value)) in chunks.iter_mut().zip(entries) {
         chunk[..8].copy_from_slice(&key.to_bytes());
         chunk[8..].copy_from_slice(&value.to_bytes());
     }
@@ -74,7 +75,7 @@ pub fn decode(mut bytes: Bytes) -> Option<RemotingCommand> {
         return None;
     }
     let span = |chunk: &[u8]| Span::in_text(chunk.try_into().ok()?, &text);
-    let entries = spans.chunks_exact(FIELD_BYTES);
+    let entries = spans.as_chunks::<FIELD_BYTES>().0.iter();
     let entries = entries.map(|chunk| Some((span(&chunk[..8])?, span(&chunk[8..])?)));
     let entries = entries.collect::<Option<Vec<_>>>()?;
     Some(RemotingCommand {

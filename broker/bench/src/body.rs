@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 
 use clap::ValueEnum;
-use rand::{Rng, RngCore};
+use rand::{Rng, RngExt};
 
 use crate::measure::now_ms;
 
@@ -82,12 +82,12 @@ impl Body {
     }
 }
 
-fn pick(words: &[&'static str], rng: &mut impl Rng) -> &'static str {
+fn pick(words: &[&'static str], rng: &mut impl RngExt) -> &'static str {
     words[rng.random_range(0..words.len())]
 }
 
 /// Writes an order with as many items as fit. Its note takes the remaining bytes.
-fn write_order(mut out: &mut [u8], rng: &mut impl Rng) -> io::Result<()> {
+fn write_order(mut out: &mut [u8], rng: &mut impl RngExt) -> io::Result<()> {
     let [a, b, c] = rng.random::<[u16; 3]>();
     write!(
         out,

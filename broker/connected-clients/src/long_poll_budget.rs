@@ -26,7 +26,7 @@ impl LongPollBudget {
     /// Returns a permit, or `None` if the budget is used.
     pub fn acquire(self: &Arc<Self>) -> Option<LongPollPermit> {
         let add = |used: usize| (used < self.limit).then_some(used + 1);
-        let added = self.used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
+        let added = self.used.try_update(Ordering::Relaxed, Ordering::Relaxed, add);
         added.ok().map(|_| LongPollPermit(self.clone()))
     }
 

@@ -20,7 +20,7 @@ use flotilla_e2e::traffic::Traffic;
 use flotilla_e2e::{time_bound, verify, wait};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use crate::alone;
 

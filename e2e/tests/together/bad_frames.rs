@@ -15,7 +15,7 @@ use flotilla_e2e::raw::{End, IO_TIMEOUT, Raw, converse, converse_and_finish};
 use flotilla_e2e::resources::{Usage, mib};
 use flotilla_e2e::timing::timeout;
 use rand::rngs::SmallRng;
-use rand::{Rng as _, RngCore as _, SeedableRng as _};
+use rand::{Rng as _, RngExt as _, SeedableRng as _};
 use serde_json::Value;
 
 const TOPIC: &str = "bad-frames";

@@ -16,7 +16,7 @@ use flotilla_e2e::pop::{PopAsk, Popper};
 use flotilla_e2e::requests::topic_request;
 use flotilla_e2e::{command, filler, links, retry, wait};
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
 
 const TOPIC: &str = "state";

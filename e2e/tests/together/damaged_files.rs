@@ -13,7 +13,7 @@ use flotilla_e2e::progress;
 use flotilla_e2e::settings::{is_full, setting};
 use flotilla_e2e::wait;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 const TOPIC: &str = "damaged-files";
 /// Some in each Raft group.

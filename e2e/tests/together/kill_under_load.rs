@@ -16,7 +16,7 @@ use flotilla_e2e::load_run::{ALIKE_WITHIN, LoadRun};
 use flotilla_e2e::progress;
 use flotilla_e2e::settings::setting;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 /// Also the consumer group.
 const TOPIC: &str = "kill-under-load";

@@ -76,7 +76,7 @@ impl ChangeTopic {
             client_messages: parse_limit("Messages per second per client", &self.client_messages)?,
             client_bytes: parse_limit("Bytes per second per client", &self.client_bytes)?,
         };
-        let kind = Some(parse_kind(&self.kind)).filter(|_| !self.kind.is_empty());
+        let kind = (!self.kind.is_empty()).then(|| parse_kind(&self.kind));
         Ok(TopicSettings {
             queues: number("Queues", &self.queues)?.filter(|queues| *queues != now.queues),
             kind: kind.filter(|kind| *kind != now.kind),

@@ -103,8 +103,8 @@ impl FormAction for PutUser {
         // Send only the settings that differ, so that concurrent changes to the others are preserved.
         let settings = UserSettings {
             password: Some(self.password).filter(|password| !password.is_empty()),
-            is_super: Some(is_super).filter(|_| now.as_ref().is_none_or(|now| now.is_super != is_super)),
-            enabled: Some(enabled).filter(|_| now.as_ref().is_none_or(|now| now.enabled != enabled)),
+            is_super: (now.as_ref().is_none_or(|now| now.is_super != is_super)).then_some(is_super),
+            enabled: (now.as_ref().is_none_or(|now| now.enabled != enabled)).then_some(enabled),
         };
         users::put(broker, name, settings).await?;
         Ok(page_url("users", name))

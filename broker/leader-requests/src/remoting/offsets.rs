@@ -221,7 +221,7 @@ mod tests {
             FirstStoreTime,
         ] {
             let query = BoundQuery {
-                segment: Some(2).filter(|_| bound != End),
+                segment: (bound != End).then_some(2),
                 ..BoundQuery::new("T", 3, bound)
             };
             let request = query.encode();

@@ -10,7 +10,7 @@ use flotilla_e2e::moves;
 use flotilla_e2e::progress;
 use flotilla_e2e::upgrade::{Binaries, Clients, Step, Upgrade};
 use flotilla_e2e::wait;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use serde_json::json;

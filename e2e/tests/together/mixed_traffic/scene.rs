@@ -17,7 +17,7 @@ use flotilla_e2e::pop::Popper;
 use flotilla_e2e::pop_consumers::{Got, PopConsumers};
 use flotilla_e2e::progress;
 use flotilla_e2e::{links, wait};
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
 
