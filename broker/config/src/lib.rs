@@ -606,4 +606,19 @@ mod tests {
         assert_eq!((settings.ports.http, settings.ports.name_server), (2, 7));
         assert_eq!(settings.node, "n7");
     }
+
+    #[test]
+    fn flag_of_the_wrong_type_is_reported_in_one_line() {
+        let overrides = Overrides {
+            set: vec![("ports.http".into(), "abc".into())],
+        };
+        let errors = load::load_text::<Settings>(CONTROLLERS, &overrides)
+            .unwrap_err()
+            .to_string();
+        assert_eq!(errors.lines().count(), 2, "{errors}");
+        assert!(
+            errors.ends_with(r#" for key "ports.http" in --set ports.http"#),
+            "{errors}"
+        );
+    }
 }

@@ -111,13 +111,20 @@ fn read<S: Loadable>(
         }
         Err(errors) if faults.is_empty() => {
             for error in errors {
-                faults.push(error.to_string());
+                faults.push(describe(&error));
             }
         }
         // The errors in the shape are more precise.
         Err(_) => {}
     }
     Err(faults)
+}
+
+/// Describes an error in one line, with the key as users write it. Figment's own text has several lines.
+fn describe(error: &figment::Error) -> String {
+    let sources = error.origins().iter();
+    let sources: String = sources.map(|origin| format!(" in {}", origin.metadata.name)).collect();
+    format!("{} for key {:?}{sources}", error.kind, error.path.join("."))
 }
 
 /// Reads a configuration file in any encoding that [`decode`] accepts.
@@ -179,7 +186,7 @@ impl TextSetting {
 
 impl Provider for TextSetting {
     fn metadata(&self) -> Metadata {
-        Metadata::named(self.source.clone()).interpolater(|_: &Profile, keys: &[&str]| keys.join("."))
+        Metadata::named(self.source.clone())
     }
 
     fn data(&self) -> Result<Map<Profile, Dict>, figment::Error> {
