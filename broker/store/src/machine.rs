@@ -47,6 +47,7 @@ use flotilla_state::{Command, Effects, Refusal, Reply};
 use flotilla_state::{command, formats, message_frame};
 use key_runs::KeyRunBuilder;
 pub use pages::{PageSource, RecordPage};
+use parking_lot::MutexGuard;
 use queue_index::QueueIndex;
 pub use reader::archive::{ArchiveUsage, UnarchivedMessages};
 pub use reader::compaction::{ArchivedMessage, CompactedSegment};
@@ -394,7 +395,8 @@ impl StateMachine for Machine {
             }
             KeyIndex::put(out, log_id.index, times, std::mem::take(&mut effects.keys), numbers)
         })?;
-        drop(applying);
+        // Otherwise the entries of a backlog would take the lock again before a waiting reader has woken up.
+        MutexGuard::unlock_fair(applying);
         if let Some(fresh) = fresh {
             keys.publish(fresh);
             self.key_runs.maybe_start_run(&self.shared, &keys, &*self.events)?;
