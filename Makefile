@@ -1,4 +1,5 @@
-# `make run` and `make test` work on a fresh Debian machine with Rust. `make help` lists all targets.
+# `make run` and `make test` work on a fresh Debian 13 with Rust; on Debian 12 the tests also need JDK 25.
+# `make help` lists all targets.
 # Tests use Cargo's dev profile. The shipped binary, benchmarks and long runs use the release profile.
 
 CARGO ?= cargo

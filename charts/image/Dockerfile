@@ -18,7 +18,7 @@ RUN --mount=type=cache,id=flotilla-registry-$TARGETPLATFORM,target=/usr/local/ca
     && strip --strip-debug -o /flotilla target/release/flotilla \
     && install --directory --owner=10001 --group=0 --mode=771 /data/flotilla
 
-# glibc, libstdc++ and nothing else: no shell, no package manager.
+# glibc, GCC's libraries and nothing else: no shell, no package manager.
 FROM gcr.io/distroless/cc-debian13
 COPY --from=build /flotilla /usr/local/bin/flotilla
 # Any user id can enter the working directory, and can write to it in group 0, in which OpenShift runs containers.

@@ -65,8 +65,9 @@ class Layer:
 
     def libraries(self, source):
         for library in needed(source):
-            # Where the program looks for it, whatever links lead there here.
-            self.file(library, Path(library).read_bytes(), 0o755)
+            # Where the program looks for it, whatever links lead there here. The image has no ld.so.conf for other folders.
+            is_standard = library.startswith(("/lib", "/usr/lib"))
+            self.file(library if is_standard else f"/usr/lib/{Path(library).name}", Path(library).read_bytes(), 0o755)
             if Path(library).name.startswith("libc.so"):
                 for name in RESOLVERS:
                     beside = Path(library).with_name(name)
