@@ -204,6 +204,11 @@ impl Program {
         if let Some(certificate) = trusted {
             command.env("GRPC_DEFAULT_SSL_ROOTS_FILE_PATH", certificate);
         }
+        // Node.js refuses TLS to an IP address.
+        let address = match self.language == Language::NodeJs && trusted.is_some() {
+            true => address.replace("127.0.0.1", "localhost"),
+            false => address.to_owned(),
+        };
         command
             .arg(address)
             .arg(if trusted.is_some() { "tls" } else { "plain" });

@@ -141,7 +141,13 @@ fn put_rules(http: &Http, (user, _): (&str, &str), rules: Value) -> Result<()> {
 
 /// Two nodes with a Raft group each; also returns the index of the node that leads nothing of the topic.
 fn start() -> Result<(Cluster, usize)> {
-    let mut cluster = Shape::of(2).controllers(1).replicas(1).auth().start()?;
+    // Node.js refuses TLS to an IP address.
+    let named = vec![("FLOTILLA_GRPC_ADDRESS", "localhost".to_owned())];
+    let mut cluster = Shape::of(2)
+        .controllers(1)
+        .replicas(1)
+        .auth()
+        .start_with_environment(named)?;
     tools::send_audit_to_topic(&mut cluster)?;
     let http = cluster.http(0);
     http.create_topic(TOPIC, 1)?;

@@ -78,9 +78,18 @@ pub(super) async fn query(call: CallContext, request: QueryRouteRequest) -> Resu
     })
 }
 
-/// Returns the address that the client connected to, if the nodes are behind a load balancer.
+/// Returns the address that the client connected to, if a route may list it in place of any node's: the nodes are behind a load
+/// balancer, or see [`needs_its_name`].
 fn balanced_address(call: &CallContext, access_point: Option<Endpoints>) -> Option<Endpoints> {
-    access_point.filter(|given| !call.server.broker.settings.home_address.is_empty() && is_listable(given))
+    let is_balanced = !call.server.broker.settings.home_address.is_empty();
+    access_point.filter(|given| (is_balanced || needs_its_name(call, given)) && is_listable(given))
+}
+
+/// Returns whether a Node.js client has reached the cluster's only node by a host name. Node.js 26 refuses TLS to an IP address, and
+/// `standalone` has no `grpc.address`.
+fn needs_its_name(call: &CallContext, access_point: &Endpoints) -> bool {
+    let is_alone = || call.server.broker.metadata.read(|metadata| metadata.nodes.len() == 1);
+    call.caller.is_nodejs && access_point.scheme() == AddressScheme::DomainName && is_alone()
 }
 
 /// Handles QueryAssignment. Every consumer receives from all queues. An ordered consumer group gets an assignment per
@@ -151,7 +160,9 @@ fn nodes(
     // connected to outlives the nodes.
     let keeps_route = matches!(call.caller.language, language::CPP | language::RUST);
     let is_balanced = !broker.settings.home_address.is_empty();
-    let access_point = balanced.filter(|balanced| keeps_route || failover::is_for_all_entries(call, topic, balanced));
+    let access_point = balanced.filter(|balanced| {
+        keeps_route || needs_its_name(call, balanced) || failover::is_for_all_entries(call, topic, balanced)
+    });
     let mut addresses = broker.peers.grpc_addresses();
     // A JVM caches the address of a name for 30 s, so it would call a restarted pod's old address. Also, only IP
     // addresses can share an entry.
