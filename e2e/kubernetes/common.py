@@ -5,7 +5,7 @@ import subprocess
 import time
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
@@ -15,7 +15,6 @@ LOGS = TARGET / "e2e-kubernetes/logs"
 HANG_SECONDS = 600
 
 Document = dict[str, Any]
-T = TypeVar("T")
 
 
 class Failure(Exception):
@@ -47,7 +46,7 @@ def run(
     return output if fails else done.stdout
 
 
-def until(what: str, look: Callable[[], T | None], seconds: float = HANG_SECONDS, pause: float = 2) -> T:
+def until[T](what: str, look: Callable[[], T | None], seconds: float = HANG_SECONDS, pause: float = 2) -> T:
     """Returns the result of `look` once it is true. A failure counts as not yet, because the cluster is disturbed."""
     deadline, last = time.monotonic() + seconds, ""
     while time.monotonic() < deadline:

@@ -25,7 +25,7 @@ class Step:
     name: str
     sends: Sends
     # Returns a remark for the table.
-    act: Callable[["Trial"], str | None]
+    act: Callable[[Trial], str | None]
     # It changes the whole Kubernetes cluster, or relies on the machines of local.py.
     needs_local_cluster: bool = False
 
@@ -35,7 +35,7 @@ class Scenario:
     """A release, and steps that can run in any selection, in this order."""
 
     name: str
-    install: Callable[["Trial"], None]
+    install: Callable[[Trial], None]
     steps: list[Step]
 
 
