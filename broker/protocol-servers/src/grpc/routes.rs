@@ -44,8 +44,9 @@ pub(super) async fn query(call: CallContext, request: QueryRouteRequest) -> Resu
     let topic = existing_topic(&call.server.broker, &names::topic(request.topic)?).await?;
     presence::route_queried(&call, &topic.config.name).await;
     let (broker, config) = (&call.server.broker, &topic.config);
-    let balanced = balanced_address(&call, request.endpoints);
-    let nodes = nodes(&call, config, balanced.as_ref(), &broker.nodes_near(None))?;
+    let access_point = request.endpoints.filter(is_listable);
+    let nodes = nodes(&call, config, access_point.as_ref(), &broker.nodes_near(None))?;
+    let balanced = access_point.filter(|_| is_balanced(&call));
     let accepted: Vec<i32> = accepted_types(config).iter().copied().map(i32::from).collect();
     let entry = |queue: u32, perm: u8, named: Named| MessageQueue {
         topic: Some(client_name(&namespace, &topic)),
@@ -78,18 +79,20 @@ pub(super) async fn query(call: CallContext, request: QueryRouteRequest) -> Resu
     })
 }
 
-/// Returns the address that the client connected to, if a route may list it in place of any node's: the nodes are behind a load
-/// balancer, or see [`needs_its_name`].
-fn balanced_address(call: &CallContext, access_point: Option<Endpoints>) -> Option<Endpoints> {
-    let is_balanced = !call.server.broker.settings.home_address.is_empty();
-    access_point.filter(|given| (is_balanced || needs_its_name(call, given)) && is_listable(given))
+/// Returns whether the nodes are behind a load balancer.
+fn is_balanced(call: &CallContext) -> bool {
+    !call.server.broker.settings.home_address.is_empty()
 }
 
-/// Returns whether a Node.js client has reached the cluster's only node by a host name. Node.js 26 refuses TLS to an IP address, and
-/// `standalone` has no `grpc.address`.
-fn needs_its_name(call: &CallContext, access_point: &Endpoints) -> bool {
+/// Returns the host name and port by which a Node.js client has reached the cluster's only node. Node.js 26 refuses TLS to an IP
+/// address, and `standalone` has no `grpc.address`.
+fn name_of_only_node(call: &CallContext, access_point: &Endpoints) -> Option<String> {
+    let [Address { host, port }] = access_point.addresses.as_slice() else {
+        return None;
+    };
     let is_alone = || call.server.broker.metadata.read(|metadata| metadata.nodes.len() == 1);
-    call.caller.is_nodejs && access_point.scheme() == AddressScheme::DomainName && is_alone()
+    let is_named = access_point.scheme() == AddressScheme::DomainName;
+    (call.caller.is_nodejs && is_named && is_alone()).then(|| format!("{host}:{port}"))
 }
 
 /// Handles QueryAssignment. Every consumer receives from all queues. An ordered consumer group gets an assignment per
@@ -109,8 +112,8 @@ pub(super) async fn assignment(
         ));
     }
     // A consumer asks the nodes of its route in turn, and would start over if their zones changed the response.
-    let balanced = balanced_address(&call, request.endpoints);
-    let nodes = nodes(&call, &topic.config, balanced.as_ref(), &BTreeSet::new())?;
+    let access_point = request.endpoints.filter(is_listable);
+    let nodes = nodes(&call, &topic.config, access_point.as_ref(), &BTreeSet::new())?;
     let config = call.server.broker.directory.subscription_group(&group);
     // A receive from a lite topic covers all queues, whichever it names.
     let ordered = config.is_some_and(|config| config.consume_message_orderly) && !topic.config.is_lite();
@@ -152,17 +155,16 @@ fn queue_placements(queues: u32, nodes: usize) -> impl Iterator<Item = (u32, usi
 fn nodes(
     call: &CallContext,
     topic: &TopicConfig,
-    balanced: Option<&Endpoints>,
+    access_point: Option<&Endpoints>,
     near: &BTreeSet<String>,
 ) -> Result<Vec<Named>, GrpcError> {
     let broker = &call.server.broker;
     // C++ producers and Rust clients keep their first route forever. Behind a load balancer, only the address that they
     // connected to outlives the nodes.
     let keeps_route = matches!(call.caller.language, language::CPP | language::RUST);
-    let is_balanced = !broker.settings.home_address.is_empty();
-    let access_point = balanced.filter(|balanced| {
-        keeps_route || needs_its_name(call, balanced) || failover::is_for_all_entries(call, topic, balanced)
-    });
+    let is_balanced = is_balanced(call);
+    let for_all =
+        access_point.filter(|given| is_balanced && (keeps_route || failover::is_for_all_entries(call, topic, given)));
     let mut addresses = broker.peers.grpc_addresses();
     // A JVM caches the address of a name for 30 s, so it would call a restarted pod's old address. Also, only IP
     // addresses can share an entry.
@@ -179,6 +181,12 @@ fn nodes(
     if addresses.is_empty() {
         addresses.extend(broker.peers.own_grpc_address().map(|own| (broker.node.clone(), own)));
     }
+    if let Some(name) = access_point.and_then(|given| name_of_only_node(call, given)) {
+        let unnamed = addresses
+            .values_mut()
+            .filter(|address| address.parse::<SocketAddr>().is_ok());
+        unnamed.for_each(|address| address.clone_from(&name));
+    }
     let names = addresses.keys().map(String::as_str);
     let chosen = chosen_near(&call.caller.client_id, names, |node| near.contains(node), NODES_MAX);
     let named = chosen.into_iter().filter_map(|name| {
@@ -190,7 +198,7 @@ fn nodes(
                 false => name.to_owned(),
             },
             id: 0,
-            endpoints: Some(access_point.cloned().or_else(|| endpoints(address))?),
+            endpoints: Some(for_all.cloned().or_else(|| endpoints(address))?),
         })
     });
     let named: Vec<Named> = named.collect();

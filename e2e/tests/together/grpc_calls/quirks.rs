@@ -170,6 +170,31 @@ fn route_caching_clients_behind_a_load_balancer_get_the_address_they_dialed() ->
     expect_route(&cluster, "CPP", &Endpoints::default(), &own)
 }
 
+#[test]
+fn nodejs_gets_the_name_it_dialed_while_the_cluster_has_one_node() -> Result<()> {
+    let mut cluster = start(1)?;
+    let used = endpoints(AddressScheme::DomainName, "mq.example.com", 8081);
+    let listed = |cluster: &Cluster, language: &'static str| -> Result<BTreeSet<String>> {
+        let entries = run(routed(cluster, TOPIC, language, &used))?;
+        let addresses = entries.into_iter().flat_map(|(_, endpoints)| endpoints.addresses);
+        Ok(addresses.map(|address| address.host).collect())
+    };
+    let only = |host: &str| BTreeSet::from([host.to_owned()]);
+    assert_eq!(listed(&cluster, "NODE_JS")?, only("mq.example.com"));
+    assert_eq!(listed(&cluster, "JAVA")?, only("127.0.0.1"));
+
+    cluster.nodes_mut()[0].add_environment([("FLOTILLA_GRPC_ADDRESS", "n1.example.com".to_owned())]);
+    cluster.restart(0)?;
+    assert_eq!(listed(&cluster, "NODE_JS")?, only("n1.example.com"));
+
+    cluster.nodes_mut()[0].add_environment([("FLOTILLA_GRPC_ADDRESS", String::new())]);
+    cluster.restart(0)?;
+    cluster.add_node()?;
+    wait::until("a route of the nodes' own addresses", TIMEOUT, || {
+        Ok((listed(&cluster, "NODE_JS")? == only("127.0.0.1")).then_some(()))
+    })
+}
+
 fn members(cluster: &Cluster) -> Result<usize> {
     Ok(cluster.http(0).members(GROUP)?.len())
 }
