@@ -26,9 +26,11 @@ pub const BEHIND_MESSAGES: i64 = 2_048;
 const SATURATED_DELAY: Duration = Duration::from_micros(500);
 /// Official push consumers buffer about 1,000 messages of a queue, so a listener that limits their rate takes longer.
 const TURNAROUND_MAX: Duration = Duration::from_millis(200);
-/// A starved consumer's turnaround is at most this many times its wait for the node. It includes up to two such waits, because a
-/// pull reports the messages of the pull before the previous one.
-const TURNAROUND_FACTOR: u32 = 8;
+/// A starved consumer's turnaround is at most this many times its wait for the node. A consumer with a longer one spends most
+/// of its time on its own work, which no throttle shortens.
+const TURNAROUND_FACTOR: u32 = 2;
+/// The same for a pipelined consumer. Its turnaround includes up to two such waits, and a slow listener multiplies it.
+const PIPELINED_TURNAROUND_FACTOR: u32 = 8;
 /// A response that is not finished after this long counts as finished, so that a later one can be timed.
 const UNFINISHED_MAX: Duration = Duration::from_millis(500);
 /// Sends keep their rate once the node delivers this many messages for each one that it stores as a leader. That exceeds the
@@ -59,6 +61,9 @@ pub struct Response {
     pub mark: i64,
     /// The number of reports that finish it: one offset, or an acknowledgement for each message.
     pub reports: usize,
+    /// Whether the consumer reads on before it reports, as a push consumer does: the offset in its pull finishes the pull
+    /// before the previous one.
+    pub is_pipelined: bool,
     pub requested_at: Instant,
     pub responded_at: Instant,
 }
@@ -71,6 +76,8 @@ struct Reader {
     /// Moving averages of the turnaround, and of the time from a request to its response.
     turnaround: Duration,
     service: Duration,
+    /// [`TURNAROUND_FACTOR`] or [`PIPELINED_TURNAROUND_FACTOR`].
+    factor: u32,
 }
 
 impl Reader {
@@ -78,6 +85,11 @@ impl Reader {
         if let Some(timed) = self.timed.take_if(is_finished) {
             self.turnaround = (3 * self.turnaround + (now - timed.responded_at)) / 4;
         }
+    }
+
+    /// Returns whether a node whose tasks start `delay` late limits this consumer more than its own work does.
+    fn is_limited_by_node(&self, delay: Duration) -> bool {
+        self.turnaround < TURNAROUND_MAX.min(self.factor * (delay + self.service))
     }
 }
 
@@ -91,19 +103,24 @@ impl LaggingReaders {
         if !self.has_readers.swap(true, Ordering::Relaxed) {
             self.first_reader.notify_one();
         }
+        let factor = match response.is_pipelined {
+            true => PIPELINED_TURNAROUND_FACTOR,
+            false => TURNAROUND_FACTOR,
+        };
         let reader = readers.entry(key).or_insert(Reader {
             timed: None,
             responded_at: now,
             // It counts as slow until several responses have shown otherwise.
             turnaround: UNFINISHED_MAX,
             service: Duration::ZERO,
+            factor,
         });
         reader.finish_if(now, |timed| now - timed.responded_at >= UNFINISHED_MAX);
         reader.timed.get_or_insert(response);
         // A long poll may have been parked for seconds, which must not dominate the average.
-        let service = (now - response.requested_at).min(TURNAROUND_MAX / TURNAROUND_FACTOR);
+        let service = (now - response.requested_at).min(TURNAROUND_MAX / factor);
         reader.service = (3 * reader.service + service) / 4;
-        reader.responded_at = now;
+        (reader.responded_at, reader.factor) = (now, factor);
     }
 
     /// Records this many reports about the responses whose marks are in `marks`.
@@ -130,10 +147,7 @@ impl LaggingReaders {
         let mut readers = self.readers.lock();
         readers.retain(|_, reader| since < reader.responded_at + READER_LEASE);
         self.has_readers.store(!readers.is_empty(), Ordering::Relaxed);
-        let is_starved = |reader: &Reader| {
-            let longest = TURNAROUND_MAX.min(TURNAROUND_FACTOR * (delay + reader.service));
-            reader.responded_at >= since && reader.turnaround < longest
-        };
+        let is_starved = |reader: &Reader| reader.responded_at >= since && reader.is_limited_by_node(delay);
         delay >= SATURATED_DELAY && readers.values().any(is_starved)
     }
 }
@@ -179,6 +193,7 @@ mod tests {
         Response {
             mark,
             reports,
+            is_pipelined: true,
             requested_at: now,
             responded_at: now,
         }
@@ -210,6 +225,26 @@ mod tests {
                 readers.record_response("reader", response(pop_time, 32, now));
             }
             assert_eq!(readers.is_any_starved(5 * MS, now), acknowledged == 32);
+        }
+    }
+
+    #[test]
+    fn a_consumer_without_a_buffer_is_starved_only_if_it_works_little_longer_than_it_waits() {
+        for (work, wait, is_starved) in [(30, 5, false), (13, 5, false), (10, 5, true), (150, 90, true)] {
+            let (readers, mut now) = (LaggingReaders::default(), Instant::now());
+            for pop_time in 0..100 {
+                now += work * MS;
+                readers.record_reports("reader", pop_time - 1..pop_time, 1, now);
+                let requested_at = now;
+                now += wait * MS;
+                let popped = Response {
+                    is_pipelined: false,
+                    requested_at,
+                    ..response(pop_time, 1, now)
+                };
+                readers.record_response("reader", popped);
+            }
+            assert_eq!(readers.is_any_starved(MS, now), is_starved, "{work} ms of work");
         }
     }
 

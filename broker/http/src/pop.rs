@@ -69,6 +69,7 @@ pub async fn receive(
         expression_type: None,
         expression: request.tags.as_deref().unwrap_or_default(),
         attempt: is_ordered.then_some(""),
+        is_pipelined: false,
     };
     let origin = Origin::local(broker);
     let received = async {

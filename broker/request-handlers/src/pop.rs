@@ -50,13 +50,16 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Handles a pop at the ingress node.
 pub async fn pop(broker: &Arc<Broker>, request: PopRequest, origin: &Origin) -> Result<PopResponse, Failure> {
-    pop_interruptible(broker, request, origin, std::future::pending()).await
+    // Among the official remoting clients, only push consumers pop.
+    let is_pipelined = true;
+    pop_interruptible(broker, request, is_pipelined, origin, std::future::pending()).await
 }
 
 /// A pop that returns empty when `interrupt` completes. Only its wait is interrupted, so no popped message is dropped.
 async fn pop_interruptible(
     broker: &Arc<Broker>,
     mut pop_request: PopRequest,
+    is_pipelined: bool,
     origin: &Origin,
     interrupt: impl Future<Output = ()>,
 ) -> Result<PopResponse, Failure> {
@@ -106,7 +109,7 @@ async fn pop_interruptible(
         pop_request.messages_max = wanted;
         match popped {
             Ok(Some(popped)) => {
-                ack::record_pop(broker, &pop_request, &popped, begun);
+                ack::record_pop(broker, &pop_request, &popped, is_pipelined, begun);
                 return Ok(PopResponse::Popped(popped));
             }
             Ok(None) => {}

@@ -82,6 +82,7 @@ pub async fn pull(broker: &Arc<Broker>, pull: &mut PullRequest, origin: &Origin)
         let response = Response {
             mark: served.result.next_offset,
             reports: 1,
+            is_pipelined: pull.commit_offset.is_some(),
             requested_at: begun,
             responded_at: Instant::now(),
         };

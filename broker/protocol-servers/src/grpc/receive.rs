@@ -80,6 +80,8 @@ async fn receive_unless(
         expression_type,
         expression,
         attempt: ordered.then(|| request.attempt_id.as_deref().unwrap_or_default()),
+        // Only push consumers ask for renewal.
+        is_pipelined: request.auto_renew,
     };
     // A repeated attempt id means that the earlier response was lost, so release its messages.
     if let Some(attempt) = request

@@ -22,7 +22,13 @@ use crate::topic_admin::existing_topic;
 const BUNDLE_LINGER: Duration = Duration::from_millis(2);
 
 /// Records a response with messages, whose acknowledgements are now expected.
-pub(super) fn record_pop(broker: &Broker, pop_request: &PopRequest, popped: &Popped, requested_at: Instant) {
+pub(super) fn record_pop(
+    broker: &Broker,
+    pop_request: &PopRequest,
+    popped: &Popped,
+    is_pipelined: bool,
+    requested_at: Instant,
+) {
     let (group, topic) = (&pop_request.group, &pop_request.topic);
     let messages = popped.offsets.message_offsets.split([',', ';']).count();
     // The messages of an ordered pop are acknowledged one after the other, so they must not wait for each other.
@@ -36,6 +42,7 @@ pub(super) fn record_pop(broker: &Broker, pop_request: &PopRequest, popped: &Pop
         let response = Response {
             mark: popped.pop_time,
             reports: messages,
+            is_pipelined,
             requested_at,
             responded_at: Instant::now(),
         };

@@ -45,6 +45,8 @@ pub struct ReceiveOptions<'a> {
     pub expression: &'a str,
     /// The attempt id of an ordered receive, possibly empty. `None` for an unordered receive.
     pub attempt: Option<&'a str>,
+    /// Whether the consumer receives more before it has finished these messages, as a push consumer does.
+    pub is_pipelined: bool,
 }
 
 /// A delivered message.
@@ -130,8 +132,14 @@ pub async fn receive(
                     () = retries::wait(broker, options.group, options.topic, origin) => is_interrupted = true,
                 }
             };
-            let response =
-                super::pop_interruptible(broker, build_request(broker, &options)?, origin, retry_due).await?;
+            let response = super::pop_interruptible(
+                broker,
+                build_request(broker, &options)?,
+                options.is_pipelined,
+                origin,
+                retry_due,
+            )
+            .await?;
             popped = decode_messages(&options, response)?;
             if popped.is_empty() && !is_interrupted {
                 return Ok(popped);
@@ -178,7 +186,8 @@ async fn pop_retries(
         ..build_request(broker, &of_retry_topic)?
     };
     // Interrupted at once, so that it waits for the delivery limit but not for messages.
-    let response = super::pop_interruptible(broker, request, origin, std::future::ready(())).await?;
+    let response =
+        super::pop_interruptible(broker, request, options.is_pipelined, origin, std::future::ready(())).await?;
     let mut popped = decode_messages(&of_retry_topic, response)?;
     for retry in &mut popped {
         retry.record = retries::as_original(&retry.record, options.topic).map_err(|error| Failure::corrupt(&error))?;
