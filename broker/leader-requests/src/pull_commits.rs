@@ -1,6 +1,6 @@
 //! Stores the consumer offsets that pulls carry, after those pulls have returned.
 //!
-//! Under load a commit waits behind the queued sends, and a consumer that waited for it would fall behind. So the client's node
+//! A commit takes a round of replication, and a consumer that waited for it in every pull would fall behind. So the client's node
 //! merges these offsets ([`flotilla_connected_clients::deferred_offsets`]), and stores them every [`INTERVAL_MS`].
 
 use std::sync::{Arc, Weak};
@@ -23,7 +23,8 @@ const IDLE_INTERVALS: u32 = 10;
 /// Commits in flight while offsets are stored early.
 const CONCURRENT_COMMITS_MAX: usize = 256;
 
-/// Records the offset of a pull if it is ahead of the stored one. Waits only if the stored one is unknown or being reset.
+/// Records the offset of a pull if it is ahead of the stored one. Waits only if the stored one is unknown or being reset, the
+/// table is full, or the feature level is too low.
 pub async fn record(broker: &Arc<Broker>, key: OffsetKey<'_>, offset: i64, origin: &Origin) {
     let OffsetKey {
         consumer_group,

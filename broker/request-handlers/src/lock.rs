@@ -59,8 +59,8 @@ pub async fn route(
         .into_iter()
         .map(|(group, queues)| fan_out.send_part(group, queues));
     let parts: Vec<_> = parts.collect();
-    // The next holder starts at the stored offset, so that goes to the leader first. The unlock does not wait for it, because the
-    // client's next lock would overtake it.
+    // The next holder starts at the stored offset, so that goes to the leader first, unless an earlier one is still in flight. The
+    // unlock does not wait for it, because the client's next lock would overtake the unlock.
     let released = queues.iter().filter(|_| request.code == codes::UNLOCK_BATCH_MQ);
     let keys = released.map(|queue| OffsetKey::new(&fan_out.consumer_group, &queue.topic, queue_number(queue.queue)));
     let flushes: Vec<_> = keys.map(|key| pull_commits::flush(broker, key)).collect();

@@ -400,7 +400,7 @@ async fn serve_with_checks(
 mod tests {
     use super::*;
 
-    /// [`answer`] without a look at who asks, and for what.
+    /// [`serve_request`] without authentication and permission checks.
     async fn unasked(
         broker: Arc<Broker>,
         request: RemotingCommand,
