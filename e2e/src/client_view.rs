@@ -7,6 +7,7 @@ use anyhow::{Context as _, Result};
 
 use crate::client_process::{Dialogue, STARTED_WITHIN};
 use crate::java::Java;
+use crate::ledger::Ledger;
 use crate::{timing, wait};
 
 /// A client without a success for longer does not get on.
@@ -87,13 +88,7 @@ impl ClientView {
         self.program.tell("stop")?;
         wait::until("all that was acknowledged", limit, || {
             self.program.tell("owed")?;
-            let line = self.program.line(timing::timeout(ANSWERED_WITHIN))?;
-            let words: Vec<&str> = line.split(' ').collect();
-            let ["owed", owed, "of", all] = words[..] else {
-                anyhow::bail!("not what is owed: {line:?}");
-            };
-            anyhow::ensure!(owed == "0", "{line}");
-            Ok(Some(all.parse()?))
+            Ledger::read(&self.program)?.settled().map(Some)
         })
     }
 }

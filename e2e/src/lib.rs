@@ -27,6 +27,7 @@
 //! | [`applications`] | two applications on the official Java client that feed each other |
 //! | [`client_process`] | a child process with official clients: its input, output and errors |
 //! | [`client_view`] | the effect of a fault on applications that use official clients |
+//! | [`bulk_sends`], [`ledger`] | an official producer at full speed; the acknowledged messages that are not yet consumed |
 //! | [`java`] | official Java clients, built once per version |
 //! | [`calls`] | single sends, reads and lookups of the official Java client |
 //! | [`checking_program`] | Java programs that check their own messages |
@@ -69,6 +70,7 @@ pub mod applications;
 pub mod background;
 pub mod balancer;
 pub mod browser;
+pub mod bulk_sends;
 pub mod calls;
 pub mod certificates;
 pub mod checking_program;
@@ -97,6 +99,7 @@ pub mod host;
 pub mod http;
 pub mod java;
 pub mod kinds_history;
+pub mod ledger;
 pub mod light_queues;
 pub mod links;
 pub mod load_run;

@@ -6,9 +6,11 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_client::blocking::{self, BlockingClient};
+use flotilla_e2e::bulk_sends::BulkSends;
 use flotilla_e2e::client::send_request;
 use flotilla_e2e::cluster::Cluster;
-use flotilla_e2e::{moves, timing};
+use flotilla_e2e::java::Java;
+use flotilla_e2e::{moves, progress, timing};
 
 const TOPIC: &str = "pushed_back";
 /// A node rejects this request code as soon as it has read it.
@@ -54,4 +56,34 @@ fn requests_wait_behind_a_full_window_of_queueing_sends() -> Result<()> {
         unanswered.remove(&producer.receive(timeout)?.opaque);
     }
     Ok(())
+}
+
+#[test]
+fn a_pushed_back_java_producer_continues_after_a_kill_and_loses_nothing() -> Result<()> {
+    /// Messages of 64 KiB: four times the bytes that a connection may always have in flight.
+    const WINDOW: u64 = 256;
+    const SERVED: Duration = Duration::from_secs(60);
+    let mut cluster = Cluster::start(3)?;
+    moves::topic_in(&cluster.http(0), TOPIC, 4, &cluster.groups()?[0])?;
+    let properties = [
+        ("namesrv", cluster.name_servers()),
+        ("topic", TOPIC.to_owned()),
+        ("window", WINDOW.to_string()),
+        ("bytes", (64 << 10).to_string()),
+    ];
+    let sends = BulkSends::start(&Java::build("5.3.3")?, cluster.folder(), &properties)?;
+    sends.await_more_acks(WINDOW, SERVED)?;
+    for killed in 0..3 {
+        // Without a quorum, the producer's whole window queues.
+        let paused = (killed + 1) % 3;
+        cluster.pause(killed)?;
+        cluster.pause(paused)?;
+        std::thread::sleep(4 * QUEUEING);
+        cluster.kill(killed)?;
+        cluster.resume(paused)?;
+        sends.await_more_acks(2 * WINDOW, SERVED)?;
+        cluster.launch_all()?;
+    }
+    progress::line(format!("{} acknowledged messages were consumed", sends.finish(SERVED)?));
+    cluster.await_alike(SERVED)
 }
