@@ -76,10 +76,6 @@ impl DeferredOffsets {
         let has_room = offsets.len() < DEFERRED_OFFSETS_MAX;
         match offsets.get_mut(key) {
             Some(entry) if known > entry.stored => entry.restart(known, offset),
-            // Another node has stored a lower offset. If the caller's replica only lags, the attempt has no effect.
-            Some(entry) if known.is_some() && entry.advance().is_none() && Some(offset) < entry.stored => {
-                entry.restart(known, offset);
-            }
             Some(entry) if entry.stored.is_some() => entry.latest = entry.latest.max(offset),
             None if known.is_some() && has_room => {
                 offsets.entry(key.clone()).or_default().restart(known, offset);
@@ -187,14 +183,6 @@ mod tests {
         assert_eq!(table.defer(&key, None, 5), Deferral::Refused);
         assert_eq!(table.defer(&key, Some(2), 5), Deferral::Merged);
         assert_eq!(table.begin(&key), Some(Advance { from: 2, to: 5 }));
-    }
-
-    #[test]
-    fn offsets_continue_from_a_rewind_through_another_node() {
-        let (table, key) = attempting();
-        table.finish(&key, true);
-        assert_eq!(table.defer(&key, Some(5), 8), Deferral::Merged);
-        assert_eq!(table.begin(&key), Some(Advance { from: 5, to: 8 }));
     }
 
     #[test]
