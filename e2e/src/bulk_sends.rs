@@ -19,7 +19,7 @@ impl BulkSends {
         Dialogue::spawn(&mut command, &home.join("bulk-sends.stderr")).map(Self)
     }
 
-    pub fn ledger(&self) -> Result<Ledger> {
+    fn ledger(&self) -> Result<Ledger> {
         self.0.tell("owed")?;
         Ledger::read(&self.0)
     }

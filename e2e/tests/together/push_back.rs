@@ -67,6 +67,7 @@ fn a_pushed_back_java_producer_continues_after_a_kill_and_loses_nothing() -> Res
     moves::topic_in(&cluster.http(0), TOPIC, 4, &cluster.groups()?[0])?;
     let properties = [
         ("namesrv", cluster.name_servers()),
+        ("routes.ms", "500".to_owned()),
         ("topic", TOPIC.to_owned()),
         ("window", WINDOW.to_string()),
         ("bytes", (64 << 10).to_string()),
@@ -74,13 +75,12 @@ fn a_pushed_back_java_producer_continues_after_a_kill_and_loses_nothing() -> Res
     let sends = BulkSends::start(&Java::build("5.3.3")?, cluster.folder(), &properties)?;
     sends.await_more_acks(WINDOW, SERVED)?;
     for killed in 0..3 {
-        // Without a quorum, the producer's whole window queues.
-        let paused = (killed + 1) % 3;
-        cluster.pause(killed)?;
-        cluster.pause(paused)?;
+        // One round kills the producer's node, at which its whole window queues without a quorum.
+        let others = || (0..3).filter(|node| *node != killed);
+        others().try_for_each(|node| cluster.pause(node))?;
         std::thread::sleep(4 * QUEUEING);
         cluster.kill(killed)?;
-        cluster.resume(paused)?;
+        others().try_for_each(|node| cluster.resume(node))?;
         sends.await_more_acks(2 * WINDOW, SERVED)?;
         cluster.launch_all()?;
     }

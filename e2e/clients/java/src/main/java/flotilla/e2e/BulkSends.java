@@ -1,7 +1,6 @@
 package flotilla.e2e;
 
 import java.util.concurrent.Semaphore;
-import java.util.concurrent.locks.LockSupport;
 import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
 import org.apache.rocketmq.client.producer.DefaultMQProducer;
 import org.apache.rocketmq.client.producer.SendCallback;
@@ -10,8 +9,7 @@ import org.apache.rocketmq.client.producer.SendStatus;
 import org.apache.rocketmq.common.message.Message;
 
 /**
- * An asynchronous producer that keeps {@code window} messages of {@code bytes} in flight to {@code topic}, and a push consumer
- * whose listener takes {@code listener.ms}.
+ * An asynchronous producer that keeps {@code window} messages of {@code bytes} in flight to {@code topic}, and a push consumer.
  *
  * <p>Each line of input prints the {@link Ledger}. The line {@code stop} first waits for the outcome of every send.
  */
@@ -34,11 +32,7 @@ public final class BulkSends {
         // Clients of one instance share their connections, and a node never pushes back on a connection that pulls.
         consumer.setInstanceName("consumer");
         consumer.subscribe(topic, "*");
-        long listenerNanos = Long.getLong("listener.ms", 0) * 1_000_000;
-        consumer.registerMessageListener(Listeners.concurrent(message -> {
-            LockSupport.parkNanos(listenerNanos);
-            ledger.received(message.getUserProperty("number"));
-        }));
+        consumer.registerMessageListener(Listeners.concurrent(message -> ledger.received(message.getUserProperty("number"))));
         consumer.start();
         DefaultMQProducer producer = new DefaultMQProducer("bulk");
         Program.direct(producer);
