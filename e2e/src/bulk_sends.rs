@@ -19,16 +19,11 @@ impl BulkSends {
         Dialogue::spawn(&mut command, &home.join("bulk-sends.stderr")).map(Self)
     }
 
-    fn ledger(&self) -> Result<Ledger> {
-        self.0.tell("owed")?;
-        Ledger::read(&self.0)
-    }
-
     /// Waits until `more` additional sends are acknowledged.
     pub fn await_more_acks(&self, more: u64, limit: Duration) -> Result<()> {
-        let wanted = self.ledger()?.acknowledged + more;
+        let wanted = Ledger::request(&self.0)?.acknowledged + more;
         wait::until(&format!("{wanted} acknowledged sends"), limit, || {
-            Ok((self.ledger()?.acknowledged >= wanted).then_some(()))
+            Ok((Ledger::request(&self.0)?.acknowledged >= wanted).then_some(()))
         })
     }
 
@@ -37,8 +32,6 @@ impl BulkSends {
     pub fn finish(self, limit: Duration) -> Result<u64> {
         self.0.tell("stop")?;
         Ledger::read(&self.0)?;
-        wait::until("every acknowledged message is consumed", limit, || {
-            self.ledger()?.settled().map(Some)
-        })
+        Ledger::await_settled(&self.0, limit)
     }
 }

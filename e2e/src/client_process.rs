@@ -16,6 +16,8 @@ use crate::wait;
 
 /// How long a program's clients may take to start.
 pub const STARTED_WITHIN: Duration = Duration::from_secs(60);
+/// How long a started program may take to answer a line. It answers from memory, so only a hang takes this long.
+pub const ANSWERED_WITHIN: Duration = Duration::from_secs(60);
 /// Lines of a stack trace in an error: the first ones name the cause.
 const TRACE_LINES_MAX: usize = 12;
 

@@ -5,15 +5,13 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 
-use crate::client_process::{Dialogue, STARTED_WITHIN};
+use crate::client_process::{ANSWERED_WITHIN, Dialogue, STARTED_WITHIN};
 use crate::java::Java;
 use crate::ledger::Ledger;
 use crate::{timing, wait};
 
 /// A client without a success for longer does not get on.
 const QUIET_MAX: Duration = Duration::from_secs(1);
-/// The program answers from memory, so only a hang takes this long.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(60);
 
 /// The observations of one kind of client since the last mark.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -86,10 +84,7 @@ impl ClientView {
     /// Stops the senders and waits until all acknowledged messages have arrived. Returns their number.
     pub fn await_all(&mut self, limit: Duration) -> Result<u64> {
         self.program.tell("stop")?;
-        wait::until("all that was acknowledged", limit, || {
-            self.program.tell("owed")?;
-            Ledger::read(&self.program)?.settled().map(Some)
-        })
+        Ledger::await_settled(&self.program, limit)
     }
 }
 
