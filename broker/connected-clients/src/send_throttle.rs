@@ -26,11 +26,6 @@ pub const BEHIND_MESSAGES: i64 = 2_048;
 const SATURATED_DELAY: Duration = Duration::from_micros(500);
 /// Official push consumers buffer about 1,000 messages of a queue, so a listener that limits their rate takes longer.
 const TURNAROUND_MAX: Duration = Duration::from_millis(200);
-/// A starved consumer's turnaround is at most this many times its wait for the node. A consumer with a longer one spends most
-/// of its time on its own work, which no throttle shortens.
-const TURNAROUND_FACTOR: u32 = 2;
-/// The same for a pipelined consumer. Its turnaround includes up to two such waits, and a slow listener multiplies it.
-const PIPELINED_TURNAROUND_FACTOR: u32 = 8;
 /// A response that is not finished after this long counts as finished, so that a later one can be timed.
 const UNFINISHED_MAX: Duration = Duration::from_millis(500);
 /// Sends keep their rate once the node delivers this many messages for each one that it stores as a leader. That exceeds the
@@ -54,6 +49,31 @@ pub struct LaggingReaders {
     pub first_reader: Notify,
 }
 
+/// Whether a consumer reads on before it has finished a response.
+#[derive(Clone, Copy, Debug)]
+pub enum Pipelining {
+    /// It does not, or it reports nothing until it reads on.
+    None,
+    /// A push consumer that pulls. The offset in a pull finishes the pull before the previous one.
+    Pulls,
+    /// A push consumer that pops. It acknowledges each message as soon as its listener returns.
+    Pops,
+}
+
+impl Pipelining {
+    /// Returns how many times its wait for the node a starved consumer's turnaround can be.
+    fn turnaround_factor(self) -> u32 {
+        match self {
+            // With a longer one, it spends most of its time on its own work, which no throttle shortens.
+            Self::None => 2,
+            // The turnaround includes up to two such waits, and a slow listener multiplies it.
+            Self::Pulls => 8,
+            // With a longer one, the next response arrives before this one is finished, so the listener never lacks work.
+            Self::Pops => 1,
+        }
+    }
+}
+
 /// A response to a consumer that is still behind.
 #[derive(Clone, Copy, Debug)]
 pub struct Response {
@@ -61,9 +81,7 @@ pub struct Response {
     pub mark: i64,
     /// The number of reports that finish it: one offset, or an acknowledgement for each message.
     pub reports: usize,
-    /// Whether the consumer reads on before it reports, as a push consumer does: the offset in its pull finishes the pull
-    /// before the previous one.
-    pub is_pipelined: bool,
+    pub pipelining: Pipelining,
     pub requested_at: Instant,
     pub responded_at: Instant,
 }
@@ -76,7 +94,7 @@ struct Reader {
     /// Moving averages of the turnaround, and of the time from a request to its response.
     turnaround: Duration,
     service: Duration,
-    /// [`TURNAROUND_FACTOR`] or [`PIPELINED_TURNAROUND_FACTOR`].
+    /// See [`Pipelining::turnaround_factor`].
     factor: u32,
 }
 
@@ -87,7 +105,7 @@ impl Reader {
         }
     }
 
-    /// Returns whether a node whose tasks start `delay` late limits this consumer more than its own work does.
+    /// Returns whether this consumer would be much faster if the node, whose tasks start `delay` late, responded at once.
     fn is_limited_by_node(&self, delay: Duration) -> bool {
         self.turnaround < TURNAROUND_MAX.min(self.factor * (delay + self.service))
     }
@@ -103,10 +121,7 @@ impl LaggingReaders {
         if !self.has_readers.swap(true, Ordering::Relaxed) {
             self.first_reader.notify_one();
         }
-        let factor = match response.is_pipelined {
-            true => PIPELINED_TURNAROUND_FACTOR,
-            false => TURNAROUND_FACTOR,
-        };
+        let factor = response.pipelining.turnaround_factor();
         let reader = readers.entry(key).or_insert(Reader {
             timed: None,
             responded_at: now,
@@ -193,7 +208,7 @@ mod tests {
         Response {
             mark,
             reports,
-            is_pipelined: true,
+            pipelining: Pipelining::Pulls,
             requested_at: now,
             responded_at: now,
         }
@@ -238,13 +253,40 @@ mod tests {
                 let requested_at = now;
                 now += wait * MS;
                 let popped = Response {
-                    is_pipelined: false,
+                    pipelining: Pipelining::None,
                     requested_at,
                     ..response(pop_time, 1, now)
                 };
                 readers.record_response("reader", popped);
             }
             assert_eq!(readers.is_any_starved(MS, now), is_starved, "{work} ms of work");
+        }
+    }
+
+    #[test]
+    fn a_push_consumer_that_pops_is_starved_only_if_it_finishes_a_response_before_the_next() {
+        for (work, is_starved) in [(10, true), (45, true), (55, false), (150, false)] {
+            let (readers, start) = (LaggingReaders::default(), Instant::now());
+            let arrival = |pop: i64| start + u32::try_from(pop).unwrap() * 50 * MS;
+            let mut unfinished = 1..1;
+            for pop in 1..=100 {
+                while !unfinished.is_empty() && arrival(unfinished.start) + work * MS <= arrival(pop) {
+                    let done = unfinished.next().unwrap();
+                    readers.record_reports("reader", done..=done, 1, arrival(done) + work * MS);
+                }
+                let popped = Response {
+                    pipelining: Pipelining::Pops,
+                    requested_at: arrival(pop - 1),
+                    ..response(pop, 1, arrival(pop))
+                };
+                readers.record_response("reader", popped);
+                unfinished.end += 1;
+            }
+            assert_eq!(
+                readers.is_any_starved(MS, arrival(100)),
+                is_starved,
+                "{work} ms of work"
+            );
         }
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use flotilla_cluster_view::pulled_queues::QueueKey;
 use flotilla_cluster_view::{Broker, Origin, delivery_limit, topic_changes};
-use flotilla_connected_clients::send_throttle::Response;
+use flotilla_connected_clients::send_throttle::{Pipelining, Response};
 use flotilla_errors::Failure;
 use flotilla_leader_requests::leader::light_scope::is_lmq;
 use flotilla_leader_requests::leader::pull::redirect;
@@ -82,7 +82,7 @@ pub async fn pull(broker: &Arc<Broker>, pull: &mut PullRequest, origin: &Origin)
         let response = Response {
             mark: served.result.next_offset,
             reports: 1,
-            is_pipelined: pull.commit_offset.is_some(),
+            pipelining: pull.commit_offset.map_or(Pipelining::None, |_| Pipelining::Pulls),
             requested_at: begun,
             responded_at: Instant::now(),
         };

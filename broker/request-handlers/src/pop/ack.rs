@@ -6,7 +6,7 @@ use std::time::Duration;
 use flotilla_api::remoting::bodies::BatchAckRequest;
 use flotilla_cluster_view::{Broker, Origin, RoutingKey, delivery_limit};
 use flotilla_connected_clients::ack_bundles::{OpenedBundle, PendingAck};
-use flotilla_connected_clients::send_throttle::Response;
+use flotilla_connected_clients::send_throttle::{Pipelining, Response};
 use flotilla_controller::features::Feature;
 use flotilla_errors::{ErrorKind, Failure, all_or_unknown};
 use flotilla_leader_requests::forward::{self, Idempotency};
@@ -42,7 +42,11 @@ pub(super) fn record_pop(
         let response = Response {
             mark: popped.pop_time,
             reports: messages,
-            is_pipelined,
+            pipelining: if is_pipelined {
+                Pipelining::Pops
+            } else {
+                Pipelining::None
+            },
             requested_at,
             responded_at: Instant::now(),
         };
