@@ -29,12 +29,21 @@ pub(super) enum Consumer {
     Grpc,
 }
 
+#[derive(Clone, Copy)]
+pub(super) struct FullLoad {
+    pub seconds: f64,
+    /// How long the consumer's listener sleeps for each message.
+    pub listener_ms: u32,
+}
+
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub(super) struct FullLoadRun {
     sent_per_second: f64,
     consumed: Run,
     /// The consumer's rate after the producer has stopped, if it was behind.
     drained_per_second: Option<f64>,
+    /// The percentage of both halves of the run in which any node throttled sends. Only Flotilla has it.
+    pub throttled_percent: Option<f64>,
 }
 
 impl FullLoadRun {
@@ -49,23 +58,23 @@ type Measure<'a> = Box<dyn Fn() -> Result<FullLoadRun> + 'a>;
 
 /// Measures the systems in alternation, and writes the results.
 pub(super) fn run(arguments: &Arguments, consumer: Consumer) -> Result<()> {
-    let (java, seconds) = (&Java::peers(kafka::VERSION)?, f64::from(arguments.full_load_seconds));
+    let java = &Java::peers(kafka::VERSION)?;
+    let load = FullLoad {
+        seconds: f64::from(arguments.full_load_seconds),
+        listener_ms: arguments.listener_ms,
+    };
     let mut systems: Vec<(String, Measure<'_>)> = Vec::new();
     for (name, program) in arguments.programs()? {
-        let measure = move || {
-            let cluster = FlotillaCluster::start_for_full_load(java, &program)?;
-            let endpoint = (consumer == Consumer::Grpc).then(|| cluster.grpc_endpoint());
-            cluster.generator.full_load(seconds, endpoint)
-        };
+        let measure = move || FlotillaCluster::start_for_full_load(java, &program)?.full_load(load, consumer);
         systems.push((name, Box::new(measure)));
     }
     if arguments.runs_peer(PeerName::Kafka) && consumer == Consumer::Remoting {
-        let measure = move || KafkaCluster::start(java, &Placement::loopback())?.full_load(seconds);
+        let measure = move || KafkaCluster::start(java, &Placement::loopback())?.full_load(load);
         systems.push((format!("Kafka {}, `acks=all`", kafka::VERSION), Box::new(measure)));
     }
     if arguments.runs_peer(PeerName::Rocketmq) && consumer == Consumer::Remoting {
         let servers = Java::apache(NEWEST_VERSION)?;
-        let measure = move || measure_rocketmq(java, servers.clone(), seconds);
+        let measure = move || measure_rocketmq(java, servers.clone(), load);
         let name = format!("RocketMQ {NEWEST_VERSION}, synchronous master");
         systems.push((name, Box::new(measure)));
     }
@@ -85,11 +94,11 @@ pub(super) fn run(arguments: &Arguments, consumer: Consumer) -> Result<()> {
     publish(arguments, name, &results, &table(&results))
 }
 
-fn measure_rocketmq(java: &Java, servers: Java, seconds: f64) -> Result<FullLoadRun> {
+fn measure_rocketmq(java: &Java, servers: Java, load: FullLoad) -> Result<FullLoadRun> {
     let cluster = ApacheCluster::start_synchronous_master(servers, Placement::loopback(), "")?;
     cluster.create_topic(TOPIC, QUEUES)?;
     let (address, pids) = (cluster.name_server(), cluster.broker_pids());
-    Generator::start(java, cluster.folder(), "rocketmq", address, &pids, Some(ADMIN))?.full_load(seconds, None)
+    Generator::start(java, cluster.folder(), "rocketmq", address, &pids, Some(ADMIN))?.full_load(load, None)
 }
 
 fn table(results: &[(&str, Vec<FullLoadRun>)]) -> String {

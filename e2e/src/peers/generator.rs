@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result};
 use flotilla_bench::Body;
 use serde::de::DeserializeOwned;
 
-use super::full_load::{self, FullLoadRun};
+use super::full_load::{self, FullLoad, FullLoadRun};
 use super::{Load, Run};
 use crate::client_process::Dialogue;
 use crate::java::Java;
@@ -81,10 +81,11 @@ impl Generator {
     }
 
     /// With an endpoint, the consumer uses gRPC.
-    pub(super) fn full_load(&self, seconds: f64, grpc_endpoint: Option<String>) -> Result<FullLoadRun> {
-        let endpoint = grpc_endpoint.unwrap_or_default();
+    pub(super) fn full_load(&self, load: FullLoad, grpc_endpoint: Option<String>) -> Result<FullLoadRun> {
+        let FullLoad { seconds, listener_ms } = load;
+        let (topic, endpoint) = (full_load::TOPIC, grpc_endpoint.unwrap_or_default());
         self.0
-            .tell(&format!("full {} {seconds} {endpoint}", full_load::TOPIC))?;
+            .tell(&format!("full {topic} {seconds} {listener_ms} {endpoint}"))?;
         self.result(seconds)
     }
 

@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::{Context as _, Result};
 use tempfile::TempDir;
 
-use super::full_load::FullLoadRun;
+use super::full_load::{FullLoad, FullLoadRun};
 use super::generator::Generator;
 use super::{Load, REPLICAS, Run, Servers};
 use crate::client_process::ClientProcess;
@@ -82,9 +82,9 @@ impl KafkaCluster {
         })
     }
 
-    pub(super) fn full_load(&self, seconds: f64) -> Result<FullLoadRun> {
+    pub(super) fn full_load(&self, load: FullLoad) -> Result<FullLoadRun> {
         self.generator
-            .full_load(seconds, None)
+            .full_load(load, None)
             .with_context(|| errors_of(&self.servers))
     }
 }

@@ -76,6 +76,9 @@ pub struct Arguments {
     /// Duration of each run at full load, in seconds.
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u32).range(2..))]
     full_load_seconds: u32,
+    /// Time that the consumer's listener takes for each message at full load, in milliseconds. Makes it a slow consumer.
+    #[arg(long, default_value_t = 0, conflicts_with = "docs")]
+    listener_ms: u32,
     /// Round trip between zones, in microseconds.
     #[arg(long, default_value_t = 2_000)]
     round_trip_us: u64,

@@ -6,6 +6,7 @@ import java.util.concurrent.Semaphore;
 import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.LongAdder;
+import java.util.concurrent.locks.LockSupport;
 
 /**
  * Sends as fast as the servers acknowledge, while one consumer receives. Only the second half of a run is measured, when
@@ -21,9 +22,19 @@ final class FullLoad {
     private final Semaphore window = new Semaphore(IN_FLIGHT_MAX);
     private final LongAdder acknowledged = new LongAdder();
     private final LongAdder received = new LongAdder();
+    private final long listenerNanos;
     private volatile Measurement measurement = new Measurement(BUCKET_NANOS);
 
+    /** The consumer's listener takes `listenerMillis` for each message. */
+    FullLoad(int listenerMillis) {
+        listenerNanos = TimeUnit.MILLISECONDS.toNanos(listenerMillis);
+    }
+
     void received(byte[] body) {
+        long end = System.nanoTime() + listenerNanos;
+        for (long left = listenerNanos; left > 0; left = end - System.nanoTime()) {
+            LockSupport.parkNanos(left);
+        }
         received.increment();
         measurement.complete(ByteBuffer.wrap(body).getLong());
     }

@@ -22,7 +22,7 @@ import java.util.function.Supplier;
  *   <li>`closed TOPIC SECONDS PRODUCERS WINDOW BODY`, for Kafka only. BODY is `random` or `json`.
  *   <li>`paced TOPIC SECONDS RATE`
  *   <li>`synchronous TOPIC SECONDS PRODUCERS`, without a consumer.
- *   <li>`full TOPIC SECONDS [GRPC_ENDPOINT]`, which must be the last run, because its clients keep running.
+ *   <li>`full TOPIC SECONDS LISTENER_MS [GRPC_ENDPOINT]`, which must be the last run, because its clients keep running.
  * </ul>
  */
 public final class Load {
@@ -49,8 +49,8 @@ public final class Load {
                     Supplier<byte[]> bodies = words[5].equals("json") ? orders : Load::randomBytes;
                     result = closedLoop.run(topic, seconds, Integer.parseInt(words[3]), Integer.parseInt(words[4]), bodies);
                 } else if (words[0].equals("full")) {
-                    FullLoad load = new FullLoad();
-                    result = load.run(connect(isKafka, topic, load::received, words.length > 3 ? words[3] : null), seconds);
+                    FullLoad load = new FullLoad(Integer.parseInt(words[3]));
+                    result = load.run(connect(isKafka, topic, load::received, words.length > 4 ? words[4] : null), seconds);
                 } else if (words[0].equals("synchronous")) {
                     try (Clients clients = connect(isKafka, topic, null, null)) {
                         result = SynchronousLoad.run(clients, Integer.parseInt(words[3]), orders, seconds);
