@@ -84,7 +84,7 @@ install: build ## install the binary into /usr/local/bin, or elsewhere: make ins
 	@mkdir -p $(DESTDIR)$(PREFIX)/bin
 	strip --strip-debug -o $(DESTDIR)$(PREFIX)/bin/flotilla $(BIN)/flotilla
 
-dist: build ## build a tar archive and a Debian package in target/dist
+dist: build ## build a tar archive, a Debian package and an RPM package in target/dist
 	@.ci/install dist
 	@.ci/dist $(BIN)/flotilla target/dist
 
@@ -94,7 +94,7 @@ release: build ## build the archives, packages and image for x86-64 and arm64, a
 	$(RELEASE) --bin flotilla --target $(OTHER_TARGET) --config 'target.$(OTHER_TARGET).linker="$(OTHER_MACHINE)-linux-gnu-gcc"'
 	@.ci/release $(RELEASE_FILES) $(IMAGE) $(CHART_TOOLS)/bin/helm4 $(BIN_x86_64)/flotilla $(BIN_aarch64)/flotilla
 
-release-test: ## run those files on a minimal Debian and under qemu-user, also on the data of all releases; needs root
+release-test: ## lint and run those files on a minimal Debian and under qemu-user, also on the data of all releases; needs root
 	@.ci/install release-test
 	@e2e/release-test $(RELEASE_FILES)
 
