@@ -40,7 +40,7 @@ pub fn recover(stage: &mut Stage<'_>) -> Result<()> {
     stage.cluster.kill(spared, false)?;
     // A stale survivor lacks the relayed sequence numbers of queues that moved to it while it was down. That hides outbox numbers
     // that a Raft group without a survivor uses again. From four nodes on, one survivor usually leaves such a Raft group.
-    let is_current = is_repeated && lost.len() > REPLICAS && random.one_in(2);
+    let is_current = is_repeated && lost.len() > REPLICAS && !random.one_in(4);
     if !is_current {
         stage.fall_behind(10)?;
     }

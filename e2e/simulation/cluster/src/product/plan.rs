@@ -134,6 +134,8 @@ impl Plan {
         let mut weights = BTreeMap::new();
         for feature in Feature::value_variants() {
             let percent = match feature.focus() {
+                // Only moves make Raft groups depend on each other's state, which a disaster then loses in some of them.
+                Focus::Routine if *feature == Feature::Move && focus == Focus::Disasters => 90,
                 Focus::Routine => 60,
                 own if own == focus => 75,
                 _ => elsewhere,
