@@ -11,7 +11,6 @@ use super::full_load::{Consumer, FullLoad, FullLoadRun};
 use super::generator::Generator;
 use super::{Load, QUEUES, REPLICAS, Run, Servers, full_load, zones};
 use crate::cluster::{ADMINS_PASSWORD, Cluster, Shape};
-use crate::http::Http;
 use crate::java::Java;
 use crate::network::Network;
 use crate::resources::Usage;
@@ -76,12 +75,14 @@ impl FlotillaCluster {
     /// Runs the full load, and meanwhile samples whether the nodes throttle sends.
     pub(super) fn full_load(&self, load: FullLoad, consumer: Consumer) -> Result<FullLoadRun> {
         let endpoint = (consumer == Consumer::Grpc).then(|| self.cluster.grpc(0).to_string());
-        let nodes: Vec<Http> = (0..REPLICAS).map(|node| self.cluster.http(node)).collect();
         let (running, ended) = mpsc::channel();
-        let sampler = thread::spawn(move || throttled_percent(&nodes, load.seconds, &ended));
-        let run = self.generator.full_load(load, endpoint);
-        drop(running);
-        let sampled = sampler.join().expect("the sampler does not panic");
+        let cluster = &self.cluster;
+        let (run, sampled) = thread::scope(|scope| {
+            let sampler = scope.spawn(move || throttled_percent(cluster, load.seconds, &ended));
+            let run = self.generator.full_load(load, endpoint);
+            drop(running);
+            (run, sampler.join().expect("the sampler does not panic"))
+        });
         let mut run = run?;
         run.throttled_percent = Some(sampled?);
         Ok(run)
@@ -94,15 +95,12 @@ impl FlotillaCluster {
 
 /// Samples the nodes once a second, for `seconds` or until `ended` is closed. Returns the percentage of the samples in which any
 /// of them throttled sends.
-fn throttled_percent(nodes: &[Http], seconds: f64, ended: &Receiver<()>) -> Result<f64> {
+fn throttled_percent(cluster: &Cluster, seconds: f64, ended: &Receiver<()>) -> Result<f64> {
     let (begun, mut samples, mut throttled) = (Instant::now(), 0.0, 0.0);
     while begun.elapsed().as_secs_f64() < seconds
         && ended.recv_timeout(Duration::from_secs(1)) == Err(RecvTimeoutError::Timeout)
     {
-        let intervals = nodes
-            .iter()
-            .map(|node| Ok(node.metrics()?.sum("flotilla_send_throttle_seconds")));
-        throttled += f64::from(intervals.sum::<Result<f64>>()? > 0.0);
+        throttled += f64::from(cluster.metric_sum("flotilla_send_throttle_seconds")? > 0.0);
         samples += 1.0;
     }
     Ok(100.0 * throttled / samples)
