@@ -54,12 +54,14 @@ PREVIOUS_RELEASE := $(shell sed -n 's/^pub const PREVIOUS: .*"\(.*\)";/\1/p' e2e
 BUILD_PREVIOUS := $(if $(FLOTILLA_RELEASES),,.ci/build-release $(PREVIOUS_RELEASE))
 PREVIOUS_BIN := $(CARGO_TARGET_DIR)/releases/$(PREVIOUS_RELEASE)/flotilla
 
-# `make release` cross-compiles for the architecture that this machine is not.
-MACHINE := $(shell uname -m)
-OTHER_MACHINE := $(filter-out $(MACHINE),x86_64 aarch64)
-OTHER_TARGET := $(OTHER_MACHINE)-unknown-linux-gnu
-BIN_$(MACHINE) := $(BIN)
-BIN_$(OTHER_MACHINE) := $(CARGO_TARGET_DIR)/$(OTHER_TARGET)/release
+# Fails if one of the binaries $(1) has fail points.
+REJECT_FAIL_POINTS = if grep -l FLOTILLA_FAIL_POINTS $(1); then \
+	echo "that binary has fail points: enable the feature only in dev-dependencies" >&2; exit 1; fi
+
+# `make release` has compilers and a target directory of its own, because its binaries must run on older systems.
+PORTABLE := $(CARGO_TARGET_DIR)/portable
+MACHINES := x86_64 aarch64
+PORTABLE_BINS := $(MACHINES:%=$(PORTABLE)/%-unknown-linux-gnu/release/flotilla)
 RELEASE_FILES := target/publish
 
 # `make install` installs into PREFIX/bin.
@@ -77,8 +79,7 @@ build: ## install the build dependencies and build the binary
 	@.ci/install build
 	@echo "building; docs/install.md says how long the first time takes"
 	$(RELEASE) --bin flotilla
-	@if grep -q FLOTILLA_FAIL_POINTS $(BIN)/flotilla; then \
-		echo "$(BIN)/flotilla has fail points: enable that feature only in dev-dependencies" >&2; exit 1; fi
+	@$(call REJECT_FAIL_POINTS,$(BIN)/flotilla)
 
 install: build ## install the binary into /usr/local/bin, or elsewhere: make install PREFIX=~/.local
 	@mkdir -p $(DESTDIR)$(PREFIX)/bin
@@ -88,15 +89,16 @@ dist: build ## build a tar archive, a Debian package and an RPM package in targe
 	@.ci/install dist
 	@.ci/dist $(BIN)/flotilla target/dist
 
-release: build ## build the archives, packages and image for x86-64 and arm64, and the chart, in target/publish
+release: ## build the archives, packages and image for x86-64 and arm64, and the chart, in target/publish; needs micromamba
 	@.ci/install release
 	@$(CHART_CHECK) --tools-only
-	$(RELEASE) --bin flotilla --target $(OTHER_TARGET) --config 'target.$(OTHER_TARGET).linker="$(OTHER_MACHINE)-linux-gnu-gcc"'
-	@.ci/release $(RELEASE_FILES) $(IMAGE) $(CHART_TOOLS)/bin/helm4 $(BIN_x86_64)/flotilla $(BIN_aarch64)/flotilla
+	.ci/portable-build $(PORTABLE) $(MACHINES)
+	@$(call REJECT_FAIL_POINTS,$(PORTABLE_BINS))
+	@.ci/release $(RELEASE_FILES) $(IMAGE) $(CHART_TOOLS)/bin/helm4 $(PORTABLE_BINS)
 
-release-test: ## lint and run those files on a minimal Debian and under qemu-user, also on the data of all releases; needs root
+release-test: ## lint and run those files on a minimal Debian, on glibc 2.28 and under qemu-user, also on the data of all releases; needs root
 	@.ci/install release-test
-	@e2e/release-test $(RELEASE_FILES)
+	@toolchain=$$(.ci/portable-toolchain $(PORTABLE)) && e2e/release-test $(RELEASE_FILES) "$$toolchain"
 
 publish: ## upload those files to the registry of IMAGE and to the releases of GITHUB_REPOSITORY
 	@.ci/install publish

@@ -19,7 +19,7 @@ jobs:
       contents: write
       packages: write
     container:
-      # The oldest supported Debian: the binaries need at least the C library that they are built with.
+      # The released image gets its C library and certificate authorities from this release of Debian.
       image: rust:1.100-bookworm
       # `make release-test` installs the files in root file systems of its own.
       options: --privileged
@@ -35,6 +35,10 @@ jobs:
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       # Registries accept only lower case.
       - run: echo "IMAGE=ghcr.io/${GITHUB_REPOSITORY,,}:${GITHUB_REF_NAME#v}" >>"$GITHUB_ENV"
+      # `make release` installs the compilers for glibc 2.28 with micromamba.
+      - uses: mamba-org/setup-micromamba@v3
+        with:
+          init-shell: none
       - run: make release
       - run: make release-test
       - run: make publish
