@@ -13,8 +13,8 @@ BUILD = TARGET / "e2e-kubernetes"
 # The Maven project and the client's version.
 PROGRAMS = {"remoting": ("java", "5.3.3"), "grpc": ("grpc/java", "5.2.2")}
 MODULES = "java.base,java.logging,java.management,java.naming,java.sql,java.xml,jdk.unsupported,jdk.crypto.ec"
-# The flotilla image has these libraries already.
-C_LIBRARIES = re.compile(r"/(ld-linux.*|lib(c|m|dl|rt|pthread|resolv))\.so")
+# The flotilla image has these libraries already. It may lack libdl, librt and libpthread, which a JDK from an older system needs.
+C_LIBRARIES = re.compile(r"/(ld-linux.*|lib(c|m|resolv))\.so")
 
 
 @functools.cache
