@@ -19,7 +19,7 @@ const READY_POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub struct ReadinessCheck(pub Readiness);
 
 impl Task<Broker> for ReadinessCheck {
-    const SCHEDULE: Schedule = Schedule::every(POLL_INTERVAL, "readiness").during_restore();
+    const SCHEDULE: Schedule = Schedule::every(READY_POLL_INTERVAL, "readiness").during_restore();
 
     async fn round(&mut self, broker: &Arc<Broker>) -> Outcome {
         // Otherwise a node whose own Raft groups are new, or already downloaded, would count as ready.
@@ -39,7 +39,11 @@ impl Task<Broker> for ReadinessCheck {
             (None, Some(reason)) => warn!(node_id = broker.node, reason, "node is no longer ready"),
             _ => {}
         }
-        Ok(Next::After(if is_ready { READY_POLL_INTERVAL } else { POLL_INTERVAL }))
+        Ok(if is_ready {
+            Next::Interval
+        } else {
+            Next::After(POLL_INTERVAL)
+        })
     }
 }
 

@@ -13,14 +13,17 @@ use std::time::Duration;
 use flotilla_controller::features::Feature;
 use flotilla_controller::feed::Feed;
 use flotilla_raft_store::leadership::Leadership;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, OptionFuture};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::task_health::{PERSISTENT_AFTER, TaskHealth, TaskReporter};
 
 /// The errors of one round that are reported in full.
 const REASONS_MAX: usize = 4;
+/// Intervals end on a multiple of this, so that the tasks of an idle process wake its thread together. Waking a thread
+/// costs more than most rounds do.
+const TICK: Duration = Duration::from_millis(100);
 
 /// Background work in the scope `S`. The implementing type holds what one round leaves to the next.
 pub trait Task<S>: Send + 'static {
@@ -167,7 +170,7 @@ pub type Outcome = Result<Next, TaskError>;
 /// When the next round starts. A leader's task also starts one when the leadership changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Next {
-    /// After the schedule's interval, or when the task is woken.
+    /// After the schedule's interval, give or take 50 ms, or when the task is woken.
     Interval,
     /// After this time, or when the task is woken.
     Within(Duration),
@@ -248,6 +251,7 @@ struct Runner<'a> {
     schedule: Schedule,
     scope: &'a dyn Scope,
     reporter: TaskReporter,
+    first_tick: Instant,
     /// Set if changes of the metadata wake the task.
     epochs: Option<watch::Receiver<u64>>,
     /// The leadership in which the task was last started. `None` once it has changed.
@@ -260,6 +264,7 @@ impl<'a> Runner<'a> {
         Self {
             schedule,
             scope,
+            first_tick: health.started,
             reporter: TaskReporter::new(health, schedule.name, scope.raft_group()),
             epochs: feed.map(Feed::subscribe),
             leadership: Some(scope.leadership()),
@@ -318,10 +323,11 @@ impl<'a> Runner<'a> {
     /// Waits until the next round is due. Returns false if there is none.
     fn wait<'s>(&'s mut self, next: Next, woken: BoxFuture<'s, ()>) -> BoxFuture<'s, bool> {
         Box::pin(async move {
-            let (pause, wakes) = match next {
-                Next::Interval => (self.schedule.interval, true),
-                Next::Within(pause) => (pause, true),
-                Next::After(pause) => (pause, false),
+            let now = Instant::now();
+            let (due, wakes) = match next {
+                Next::Interval => (end_of_interval(self.schedule.interval, now, self.first_tick), true),
+                Next::Within(pause) => (now.checked_add(pause), true),
+                Next::After(pause) => (now.checked_add(pause), false),
                 Next::Never => return false,
             };
             let metadata_changed = async {
@@ -335,11 +341,21 @@ impl<'a> Runner<'a> {
                 () = leadership_changed(&self.schedule, self.scope, &mut self.leadership) => {}
                 () = woken, if wakes => {}
                 Some(()) = metadata_changed => {}
-                () = async { sleep(pause).await }, if pause != Duration::MAX => {}
+                Some(()) = OptionFuture::from(due.map(sleep_until)) => {}
             }
             true
         })
     }
+}
+
+/// Returns the tick nearest to `interval` from `now`, or `None` if the interval is endless. An interval shorter than a
+/// tick is exact.
+fn end_of_interval(interval: Duration, now: Instant, first_tick: Instant) -> Option<Instant> {
+    if interval < TICK {
+        return Some(now + interval);
+    }
+    let latest = now.checked_add(interval)?.checked_add(TICK / 2)?;
+    Some(latest - Duration::from_nanos_u128((latest - first_tick).as_nanos() % TICK.as_nanos()))
 }
 
 /// Waits until the leadership of a leader's task differs from `seen`, and then clears that.

@@ -90,6 +90,19 @@ fn failed_round_backs_off_unless_only_a_part_failed() {
     assert_eq!(Next::NOW.despite(1..=6).unwrap_err().reason, "1; 2; 3; 4; and 2 more");
 }
 
+#[test]
+fn intervals_end_on_common_ticks() {
+    let (first_tick, ms) = (Instant::now(), Duration::from_millis);
+    let end = |interval, now| end_of_interval(interval, first_tick + ms(now), first_tick).map(|end| end - first_tick);
+    for now in [250, 301, 349] {
+        assert_eq!(end(ms(1_000), now), Some(ms(1_300)));
+        assert_eq!(end(ms(100), now), Some(ms(400)));
+    }
+    assert_eq!(end(ms(1_000), 350), Some(ms(1_400)));
+    assert_eq!(end(ms(1), 301), Some(ms(302)));
+    assert_eq!(end(Duration::MAX, 301), None);
+}
+
 /// Reports the term of each round, which never ends, and 0 for each suspension.
 struct Endless(mpsc::UnboundedSender<u64>);
 

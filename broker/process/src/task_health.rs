@@ -20,6 +20,8 @@ const REASON_CHARS_MAX: usize = 400;
 /// The tasks of one process.
 #[derive(Debug)]
 pub struct TaskHealth {
+    /// When the process started. The runner counts its ticks from here.
+    pub(super) started: Instant,
     rounds: IntCounterVec,
     failing: IntGaugeVec,
     listed: Mutex<BTreeMap<String, String>>,
@@ -29,6 +31,7 @@ impl TaskHealth {
     pub(super) fn new(rounds: IntCounterVec, failing: IntGaugeVec) -> Arc<Self> {
         let listed = Mutex::default();
         Arc::new(Self {
+            started: Instant::now(),
             rounds,
             failing,
             listed,

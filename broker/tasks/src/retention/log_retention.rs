@@ -122,7 +122,10 @@ impl Task<OnReplica> for LogRetention {
         }
         let is_low = DiskUsage::of(&broker.settings.data).is_some_and(|level| level.free_bytes < LOW_FREE_BYTES);
         let is_urgent = is_low || pressure_at.is_some();
-        Next::After(if is_urgent { URGENT_ROUND_PAUSE } else { ROUND_PAUSE }).despite(errors)
+        match is_urgent {
+            true => Next::After(URGENT_ROUND_PAUSE).despite(errors),
+            false => Next::Interval.despite(errors),
+        }
     }
 }
 

@@ -72,7 +72,10 @@ impl Task<OnReplica> for TopicRetention {
                 errors.push(format!("failed to enforce topic retention: {error}"));
             }
         }
-        Next::After(if is_behind { ROUND_PAUSE } else { POLL_INTERVAL }).despite(errors)
+        match is_behind {
+            true => Next::After(ROUND_PAUSE).despite(errors),
+            false => Next::Interval.despite(errors),
+        }
     }
 }
 
