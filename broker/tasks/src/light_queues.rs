@@ -13,6 +13,7 @@ use flotilla_leader_requests::leader::pop::light::LIGHT_BATCHES_IN_FLIGHT_MAX;
 use flotilla_leader_requests::queue_offsets;
 use flotilla_leader_requests::requests::offsets::QueueBound;
 use flotilla_process::runner::{Next, Outcome, Schedule, Task};
+use flotilla_raft_store::log_id::LogId;
 use flotilla_replica::{Replica, propose};
 use flotilla_request_handlers::light::subscriptions;
 use flotilla_state::light::{LightCleanup, LightLock};
@@ -128,9 +129,14 @@ fn cleanups(replica: &Replica, now_ms: i64) -> Vec<LightCleanup> {
     })
 }
 
-/// Deletes index records of removed messages. Holds the key at which to resume.
+/// Deletes index records of removed messages.
 #[derive(Default)]
-pub struct Sweep(Vec<u8>);
+pub struct Sweep {
+    /// The key at which the pass resumes. Empty between passes.
+    from: Vec<u8>,
+    /// The last applied entry when the latest pass began. Only a later entry can remove more messages.
+    begun_after: Option<LogId>,
+}
 
 impl Task<OnReplica> for Sweep {
     const SCHEDULE: Schedule = Schedule::every(SWEEP_INTERVAL, "light-index-sweep")
@@ -138,12 +144,16 @@ impl Task<OnReplica> for Sweep {
         .during_restore();
 
     async fn round(&mut self, scope: &Arc<OnReplica>) -> Outcome {
-        let from = std::mem::take(&mut self.0);
-        let swept = scope
-            .replica
-            .read_state(move |state| state.sweep_light_index(&from, SWEEP_BATCH));
-        let (next, removed) = swept.await.context("failed to sweep the index of light queues")?;
-        self.0 = next;
+        let (replica, applied) = (&scope.replica, scope.replica.state.applied());
+        if self.from.is_empty() && self.begun_after == applied {
+            return Ok(Next::Interval);
+        }
+        // After a failure, the next round begins a new pass.
+        let Self { from, begun_after } = std::mem::take(self);
+        let begun_after = if from.is_empty() { applied } else { begun_after };
+        let swept = replica.read_state(move |state| state.sweep_light_index(&from, SWEEP_BATCH));
+        let (from, removed) = swept.await.context("failed to sweep the index of light queues")?;
+        *self = Self { from, begun_after };
         Ok(if removed > SWEEP_BATCH / 10 {
             Next::NOW
         } else {

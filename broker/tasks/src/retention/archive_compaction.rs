@@ -20,6 +20,8 @@ use crate::disk_usage::DiskUsage;
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// Archived message keys scanned per batch. The sweep continues while more than a tenth of a batch is removed.
 const SWEEP_BATCH_KEYS: usize = 10_000;
+/// The same after a sweep that has removed nothing. Each key of a compacted topic costs a read from a table.
+const SAMPLE_KEYS: usize = 1_000;
 /// Maximum number of rounds without a sweep, about ten minutes.
 const SKIPPED_SWEEPS_MAX: u32 = 63;
 /// Bytes rewritten before the checkpoints are renewed.
@@ -50,6 +52,13 @@ impl SweepBackoff {
         self.skipped_rounds > self.pause_rounds
     }
 
+    fn batch_keys(&self) -> usize {
+        match self.pause_rounds {
+            0 => SWEEP_BATCH_KEYS,
+            _ => SAMPLE_KEYS,
+        }
+    }
+
     fn record_sweep(&mut self, removed: usize) {
         self.skipped_rounds = 0;
         self.pause_rounds = match removed {
@@ -75,7 +84,7 @@ impl Task<OnReplica> for ArchiveCompaction {
 async fn sweep_and_compact(data: &Path, replica: &Replica, progress: &mut ArchiveCompaction) -> io::Result<()> {
     let is_under_pressure = replica.disk_pressure_at.lock().is_some();
     if is_under_pressure || progress.backoff.next_round() {
-        let removed = sweep(replica, &mut progress.keys_to).await?;
+        let removed = sweep(replica, &mut progress.keys_to, progress.backoff.batch_keys()).await?;
         progress.backoff.record_sweep(removed);
     }
     let usage = replica.read_state(StateReader::archive_usage).await?;
@@ -90,14 +99,14 @@ async fn sweep_and_compact(data: &Path, replica: &Replica, progress: &mut Archiv
 }
 
 /// Deletes the keys of removed messages after `keys_to`, and advances it. Returns the number of deleted keys.
-async fn sweep(replica: &Replica, keys_to: &mut Vec<u8>) -> io::Result<usize> {
+async fn sweep(replica: &Replica, keys_to: &mut Vec<u8>, batch_keys: usize) -> io::Result<usize> {
     let mut total = 0;
     loop {
         let from = std::mem::take(keys_to);
-        let swept = replica.read_state(move |state| state.sweep_archive(&from, SWEEP_BATCH_KEYS));
+        let swept = replica.read_state(move |state| state.sweep_archive(&from, batch_keys));
         let (next, removed) = swept.await?;
         (*keys_to, total) = (next, total + removed);
-        if removed <= SWEEP_BATCH_KEYS / 10 {
+        if removed <= batch_keys / 10 {
             return Ok(total);
         }
     }
@@ -141,14 +150,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sweeps_become_rare_until_one_removes_a_key() {
+    fn sweeps_become_rare_and_small_until_one_removes_a_key() {
         let mut backoff = SweepBackoff::default();
         let mut rounds_until_sweep = |removed| {
-            let rounds = (1..).find(|_| backoff.next_round()).unwrap();
+            let sweep = ((1..).find(|_| backoff.next_round()).unwrap(), backoff.batch_keys());
             backoff.record_sweep(removed);
-            rounds
+            sweep
         };
-        let rounds = [0, 0, 0, 0, 0, 0, 0, 1, 1, 0, 0].map(&mut rounds_until_sweep);
+        let sweeps = [0, 0, 0, 0, 0, 0, 0, 1, 1, 0, 0].map(&mut rounds_until_sweep);
+        let (rounds, thousands) = (sweeps.map(|(rounds, _)| rounds), sweeps.map(|(_, keys)| keys / 1_000));
+        assert_eq!(thousands, [10, 1, 1, 1, 1, 1, 1, 1, 10, 10, 1]);
         assert_eq!(rounds, [1, 2, 4, 8, 16, 32, 64, 64, 1, 1, 2]);
     }
 }

@@ -11,6 +11,7 @@ use std::time::Duration;
 use anyhow::Context;
 use flotilla_cluster_view::OnReplica;
 use flotilla_process::runner::{Next, Outcome, Schedule, Task};
+use flotilla_raft_store::log_id::LogId;
 use flotilla_replica::Replica;
 use flotilla_store::machine::{PagedGarbage, StateReader};
 use tokio::time::Instant;
@@ -27,6 +28,9 @@ const RANGE_BYTES: u64 = 256 << 20;
 #[derive(Default)]
 pub struct PagedCompaction {
     checked_at: Option<Instant>,
+    /// The last applied entry when large ranges were last reclaimed. Only a later entry can leave more garbage, and the
+    /// search reads the indexes of tables.
+    reclaimed_after: Option<LogId>,
     /// What seemed reclaimable right after the last compaction. The sizes are estimates, and never reach zero.
     residue_bytes: u64,
 }
@@ -50,7 +54,7 @@ impl Task<OnReplica> for PagedCompaction {
                     self.reclaim_all(replica, reserve_bytes / 8 / broker.replicas.all().len().max(1) as u64)
                         .await
                 }
-                false => reclaim_large(replica, RANGE_BYTES.min(reserve_bytes / 4)).await,
+                false => self.reclaim_large(replica, RANGE_BYTES.min(reserve_bytes / 4)).await,
             };
             reclaimed.context("failed to reclaim the space of delivered messages")?;
         }
@@ -59,6 +63,16 @@ impl Task<OnReplica> for PagedCompaction {
 }
 
 impl PagedCompaction {
+    /// Reclaims only ranges that are large compared with the tables at their ends.
+    async fn reclaim_large(&mut self, replica: &Replica, bytes_min: u64) -> io::Result<()> {
+        let applied = replica.state.applied();
+        if self.reclaimed_after != applied && replica.read_state(StateReader::paged_disk_bytes).await? >= bytes_min {
+            compact(replica, garbage(replica).await?, bytes_min).await?;
+            self.reclaimed_after = applied;
+        }
+        Ok(())
+    }
+
     /// Reclaims most of the space once it has grown by `bytes_min`, and with it the tables that only checkpoints have.
     async fn reclaim_all(&mut self, replica: &Replica, bytes_min: u64) -> io::Result<()> {
         let ranges = garbage(replica).await?;
@@ -86,14 +100,6 @@ async fn garbage(replica: &Replica) -> io::Result<Vec<PagedGarbage>> {
     // Delivery waits for fronts, which the search has raised.
     replica.waiting.send_replace(());
     ranges
-}
-
-/// Reclaims only ranges that are large compared with the tables at their ends.
-async fn reclaim_large(replica: &Replica, bytes_min: u64) -> io::Result<()> {
-    if replica.read_state(StateReader::paged_disk_bytes).await? < bytes_min {
-        return Ok(());
-    }
-    compact(replica, garbage(replica).await?, bytes_min).await
 }
 
 async fn compact(replica: &Replica, ranges: Vec<PagedGarbage>, bytes_min: u64) -> io::Result<()> {
