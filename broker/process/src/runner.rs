@@ -21,8 +21,8 @@ use super::task_health::{PERSISTENT_AFTER, TaskHealth, TaskReporter};
 
 /// The errors of one round that are reported in full.
 const REASONS_MAX: usize = 4;
-/// Intervals end on a multiple of this, so that the tasks of an idle process wake its thread together. Waking a thread
-/// costs more than most rounds do.
+/// Intervals of at least this length end on a multiple of it, so that the tasks of an idle process wake its thread
+/// together. Waking a thread costs more than most rounds do.
 const TICK: Duration = Duration::from_millis(100);
 
 /// Background work in the scope `S`. The implementing type holds what one round leaves to the next.

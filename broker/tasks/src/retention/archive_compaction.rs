@@ -83,7 +83,10 @@ impl Task<OnReplica> for ArchiveCompaction {
 
 async fn sweep_and_compact(data: &Path, replica: &Replica, progress: &mut ArchiveCompaction) -> io::Result<()> {
     let is_under_pressure = replica.disk_pressure_at.lock().is_some();
-    if is_under_pressure || progress.backoff.next_round() {
+    if is_under_pressure {
+        progress.backoff = SweepBackoff::default();
+    }
+    if progress.backoff.next_round() {
         let removed = sweep(replica, &mut progress.keys_to, progress.backoff.batch_keys()).await?;
         progress.backoff.record_sweep(removed);
     }

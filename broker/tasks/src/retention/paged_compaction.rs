@@ -28,9 +28,9 @@ const RANGE_BYTES: u64 = 256 << 20;
 #[derive(Default)]
 pub struct PagedCompaction {
     checked_at: Option<Instant>,
-    /// The last applied entry when large ranges were last reclaimed. Only a later entry can leave more garbage, and the
-    /// search reads the indexes of tables.
-    reclaimed_after: Option<LogId>,
+    /// The last applied entry before a search that found no large range. The search reads the indexes of tables, so it
+    /// is repeated only after a later entry.
+    clean_after: Option<LogId>,
     /// What seemed reclaimable right after the last compaction. The sizes are estimates, and never reach zero.
     residue_bytes: u64,
 }
@@ -66,11 +66,13 @@ impl PagedCompaction {
     /// Reclaims only ranges that are large compared with the tables at their ends.
     async fn reclaim_large(&mut self, replica: &Replica, bytes_min: u64) -> io::Result<()> {
         let applied = replica.state.applied();
-        if self.reclaimed_after != applied && replica.read_state(StateReader::paged_disk_bytes).await? >= bytes_min {
-            compact(replica, garbage(replica).await?, bytes_min).await?;
-            self.reclaimed_after = applied;
+        if self.clean_after == applied || replica.read_state(StateReader::paged_disk_bytes).await? < bytes_min {
+            return Ok(());
         }
-        Ok(())
+        let ranges = garbage(replica).await?;
+        // A compaction is no proof: it frees nothing that an open snapshot of the store still needs.
+        self.clean_after = applied.filter(|_| ranges.iter().all(|range| range.bytes < bytes_min));
+        compact(replica, ranges, bytes_min).await
     }
 
     /// Reclaims most of the space once it has grown by `bytes_min`, and with it the tables that only checkpoints have.
