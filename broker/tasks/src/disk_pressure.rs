@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use flotilla_cluster_view::Broker;
+use flotilla_config::Policy;
 use flotilla_process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_replica::Replica;
 use tokio::time::Instant;
@@ -15,11 +16,13 @@ use tracing::warn;
 
 use crate::disk_usage::DiskUsage;
 
-/// Interval between disk usage checks. The writes of a fast disk in this time fit into `FREE_BYTES_MIN` and the
-/// reserved percentage.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Interval between the checks of each Raft group's disks, which also update the log file size.
-const FILE_SIZE_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval between the checks of this node's disk and each Raft group's disks, which also update the log file size.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval between the checks of this node's disk near its limit. The writes of a fast disk in this time fit into
+/// `FREE_BYTES_MIN` and the reserved percentage.
+const NEAR_LIMIT_INTERVAL: Duration = Duration::from_millis(100);
+/// A disk is near its limit with less room than this for sends. Using it up between two checks takes 8 GiB/s.
+const NEAR_LIMIT_BYTES: u64 = 8 << 30;
 /// The active files of a node's replicas together take at most this fraction of the free space, and one file at most
 /// this fraction of `policy.retention_bytes`.
 const FILE_SIZE_DIVISOR: u64 = 8;
@@ -39,22 +42,30 @@ impl Task<Broker> for DiskCheck {
     const SCHEDULE: Schedule = Schedule::every(POLL_INTERVAL, "disk-check").during_restore();
 
     async fn round(&mut self, broker: &Arc<Broker>) -> Outcome {
-        check_disk(broker);
-        if self.0.is_none_or(|at| at.elapsed() >= FILE_SIZE_INTERVAL) {
+        let level = DiskUsage::of(&broker.settings.data);
+        if let Some(level) = level {
+            check_disk(broker, level);
+        }
+        let is_urgent = level.is_none_or(|level| is_near_limit(level, &broker.settings.policy));
+        if !is_urgent || self.0.is_none_or(|at| at.elapsed() >= POLL_INTERVAL) {
             self.0 = Some(Instant::now());
             for replica in broker.replicas.all() {
                 replica.group.limit_log_file_bytes(log_file_bytes(broker, &replica));
                 check_followers(broker, &replica);
             }
         }
-        Ok(Next::Interval)
+        Ok(match is_urgent {
+            true => Next::After(NEAR_LIMIT_INTERVAL),
+            false => Next::Interval,
+        })
     }
 }
 
-fn check_disk(broker: &Broker) {
-    let Some(level) = DiskUsage::of(&broker.settings.data) else {
-        return;
-    };
+fn is_near_limit(level: DiskUsage, policy: &Policy) -> bool {
+    level.free_bytes.saturating_sub(level.reject_below_bytes(policy)) < NEAR_LIMIT_BYTES
+}
+
+fn check_disk(broker: &Broker, level: DiskUsage) {
     let full = level.rejects_sends(&broker.settings.policy);
     if broker.condition.set_disk_full(full) != full {
         let change = match full {
@@ -157,6 +168,17 @@ pub fn reported(broker: &Broker, replica: &Replica) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn nearness_to_the_limit_excludes_the_reserve() {
+        let policy = Policy {
+            disk_used_percent_max: 90,
+            ..Policy::default()
+        };
+        let is_near = |total: u64, free: u64| is_near_limit(DiskUsage::new(total << 30, free << 30), &policy);
+        assert!(!is_near(1_000, 108) && is_near(1_000, 107) && is_near(1_000, 0));
+        assert!(!is_near(10, 9) && is_near(8, 8));
+    }
 
     #[test]
     fn log_file_size_follows_free_space_and_size_limit() {
