@@ -15,6 +15,7 @@ use flotilla_controller::state::limits::TOPIC_USES_MAX;
 use flotilla_controller::subscription_group::TopicUse;
 use flotilla_leader_requests::members::subscriptions;
 use flotilla_process::runner::{Next, Outcome, Schedule, Task};
+use flotilla_raft_store::log_id::LogId;
 use flotilla_state::State;
 use tokio::time::Instant;
 
@@ -26,7 +27,12 @@ const LAST_COMMITS: Duration = Duration::from_secs(60);
 type Changes = BTreeMap<String, BTreeMap<String, Option<TopicUse>>>;
 
 #[derive(Default)]
-pub struct TopicUses(LeftOffsets);
+pub struct TopicUses {
+    left: LeftOffsets,
+    /// The metadata epoch and the last applied entry before a round that had nothing to record. A round passes over all
+    /// consumer groups, so it is repeated only when one of the two has changed.
+    settled_at: Option<(u64, Option<LogId>)>,
+}
 
 /// The offsets in the topics that groups have left, by consumer group, topic and queue, and since when they are watched.
 #[derive(Default)]
@@ -74,13 +80,18 @@ impl Task<OnReplica> for TopicUses {
     async fn round(&mut self, scope: &Arc<OnReplica>) -> Outcome {
         let OnReplica { broker, replica } = &**scope;
         let metadata = broker.metadata.snapshot();
+        let inputs = Some((metadata.epoch, replica.state.applied()));
+        if self.settled_at == inputs {
+            return Ok(Next::Interval);
+        }
         let left = replica.state.with(|state| left_offsets(state, &metadata));
-        let read = self.0.advance(left, Instant::now());
+        let read = self.left.advance(left, Instant::now());
         let find = || {
             let metadata = broker.metadata.snapshot();
             replica.state.with(|state| changes(state, &metadata, read.clone()))
         };
         if find().is_empty() {
+            self.settled_at = inputs;
             return Ok(Next::Interval);
         }
         // A deposed leader would record old subscriptions.
