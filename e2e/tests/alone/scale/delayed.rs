@@ -16,8 +16,8 @@ use flotilla_e2e::transaction::{Half, half_request};
 use flotilla_e2e::{progress, wait};
 use serde_json::json;
 
-use super::idle::report_idle;
-use super::{ensure_within_memory, report_all, resident_mib, restart_ms, start_limited};
+use super::idle::measure_idle;
+use super::{report_all, resident_mib, restart_ms, start_limited};
 use crate::alone;
 
 const DISTANT: &str = "distant";
@@ -163,7 +163,7 @@ fn distant_delayed_messages_cost_neither_memory_nor_restart_time() -> Result<()>
     check_samples(&cluster, 10 * few, sample_delay_ms)?;
     check_transaction_and_retry(&cluster)?;
     cluster.await_alike(Duration::from_secs(600))?;
-    ensure_within_memory(&cluster)?;
+    let check_idle_goal = measure_idle(&cluster, &format!("{} delayed messages", 10 * few))?;
     let what = [
         ("memory during the last sends", "MiB"),
         ("memory after a restart", "MiB"),
@@ -174,5 +174,6 @@ fn distant_delayed_messages_cost_neither_memory_nor_restart_time() -> Result<()>
         (what, unit, (figures[0][index], figures[1][index]))
     });
     report_all(rows, 1.2);
-    report_idle(&cluster, &format!("{} delayed messages", 10 * few))
+    check_idle_goal();
+    Ok(())
 }

@@ -23,7 +23,12 @@ const CORE_PERCENT_MAX: f64 = 2.0;
 const SETTLED_WITHIN: Duration = Duration::from_secs(1_800);
 
 /// Prints the CPU time that each node uses without requests. `make scale` checks the goal.
-pub(super) fn report_idle(cluster: &Cluster, what: &str) -> Result<()> {
+fn report_idle(cluster: &Cluster, what: &str) -> Result<()> {
+    measure_idle(cluster, what).map(|check_goal| check_goal())
+}
+
+/// Like [`report_idle`], but returns the check, so that a missed goal does not hide a test's other figures.
+pub(super) fn measure_idle(cluster: &Cluster, what: &str) -> Result<impl FnOnce() + use<>> {
     let nodes = cluster.nodes().iter().map(|node| Usage::of(cluster, &node.name));
     let nodes = nodes.collect::<Result<Vec<_>>>()?;
     // The writes before have left tables to merge, which is work that ends.
@@ -51,10 +56,12 @@ pub(super) fn report_idle(cluster: &Cluster, what: &str) -> Result<()> {
         elapsed.as_secs()
     );
     progress::line(format!("scale: {line}"));
-    if is_full() {
-        time_bound!(percent < CORE_PERCENT_MAX, "{line}");
-    }
-    ensure_within_memory(cluster)
+    ensure_within_memory(cluster)?;
+    Ok(move || {
+        if is_full() {
+            time_bound!(percent < CORE_PERCENT_MAX, "{line}");
+        }
+    })
 }
 
 /// Sends the requests with the numbers below `count`, through all nodes.
