@@ -5,6 +5,7 @@ pub mod clock;
 pub mod dns;
 pub mod fail_point;
 pub mod health;
+pub mod log_queue;
 pub mod memory;
 pub mod metrics;
 pub mod open_files;

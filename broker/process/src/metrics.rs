@@ -13,6 +13,7 @@ use prometheus::{
     exponential_buckets,
 };
 
+use super::log_queue;
 use super::task_health::TaskHealth;
 
 /// The metrics of one node.
@@ -134,6 +135,7 @@ impl Metrics {
     /// Creates a registry and registers all metrics.
     pub fn new() -> Self {
         let registry = Registry::new();
+        register(&registry, Ok(log_queue::DROPPED.clone()));
         let counter = |name: &str, help: &str| register(&registry, IntCounter::new(name, help));
         let gauge = |name: &str, help: &str| register(&registry, IntGauge::new(name, help));
         let float_gauge = |name: &str, help: &str| register(&registry, Gauge::new(name, help));

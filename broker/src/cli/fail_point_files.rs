@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use flotilla_process::fail_point::{self, Trigger};
+use flotilla_process::log_queue;
 use flotilla_raft_store::invariant;
 
 /// `make build` fails if it finds this name in the binary.
@@ -35,6 +36,7 @@ impl Trigger for FailPointFiles {
             std::thread::sleep(Duration::from_millis(100));
         } else {
             tracing::error!(point, "aborting at fail point");
+            log_queue::flush();
             std::process::abort();
         }
     }

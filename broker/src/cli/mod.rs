@@ -10,12 +10,14 @@ mod signals;
 
 use std::io::IsTerminal;
 
+use anyhow::Context;
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use flotilla_bench::BenchArgs;
 use flotilla_cli::{
     AdminArgs, BackupScanArgs, BackupVerb, Connected, ConsumeArgs, ControllerVerb, DoctorArgs, NodeVerb, Noun,
     ProduceArgs, example, stdout,
 };
+use flotilla_process::log_queue;
 
 /// Default log filter of `flotilla standalone`. Its nodes start one at a time, and openraft warns about unreachable
 /// peers until the last one is up.
@@ -124,12 +126,21 @@ impl Cli {
         let log = self.log.as_deref().or(server_log).unwrap_or("warn");
         tracing_subscriber::fmt()
             .with_env_filter(log_filter::parse(log)?)
-            .with_writer(std::io::stderr)
+            .with_writer(|| log_queue::Stderr)
             // It would report a failed write with `eprintln!`, which panics once a pipe or terminal has closed.
             .log_internal_errors(false)
             .with_target(server_log.is_some())
             .with_ansi(std::io::stderr().is_terminal())
             .init();
+        if server_log.is_some() {
+            log_queue::start().context("failed to start the log thread")?;
+        }
+        let outcome = self.dispatch();
+        log_queue::flush();
+        outcome
+    }
+
+    fn dispatch(self) -> anyhow::Result<()> {
         match self.command {
             CliCommand::Standalone(args) => args.run(),
             CliCommand::Produce(args) => args.run(),

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::io::Write;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
+use std::sync::mpsc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
@@ -17,7 +18,7 @@ use flotilla_config::{
 };
 use flotilla_node::{BoundPorts, Listeners, Node};
 use flotilla_process::threads::Threads;
-use flotilla_process::{memory, open_files};
+use flotilla_process::{log_queue, memory, open_files};
 use tokio::time::timeout;
 use tracing::{error, info, warn};
 
@@ -27,6 +28,8 @@ use crate::standalone::{self, Standalone};
 
 /// Time limit for leadership transfers and closing during shutdown.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(25);
+/// How long a process waits for its standard output to take the announcement that it is ready.
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The only setting outside [`StorageTables`] that `standalone` reads from the environment.
 const AUTH_VARIABLE: &str = "FLOTILLA_AUTH_ENABLED";
 
@@ -350,6 +353,7 @@ async fn stop_within(stop_wait_seconds: u64, limit: Duration, stop: impl Future<
         stop.await;
     } else if timeout(limit, stop).await.is_err() {
         error!(?limit, "graceful shutdown timed out; exiting immediately");
+        log_queue::flush();
         // Returning would block on the hung task.
         std::process::exit(1);
     }
@@ -423,9 +427,15 @@ fn startup_banner(options: &standalone::StandaloneOptions, cluster: &Standalone)
     text
 }
 
-/// Writes to standard output and flushes, because a parent process may be waiting for the last line.
+/// Writes to standard output and flushes, because a parent process may be waiting for the last line. It uses another thread,
+/// because the caller must go on to handle signals and fatal errors even if the output is blocked.
 fn announce(text: &str) {
-    let mut out = std::io::stdout().lock();
-    // A closed standard output is no reason to stop serving.
-    let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
+    log_queue::flush();
+    let (text, (done, written)) = (text.to_owned(), mpsc::channel());
+    std::thread::spawn(move || {
+        let mut out = std::io::stdout().lock();
+        done.send(out.write_all(text.as_bytes()).and_then(|()| out.flush()))
+    });
+    // A closed or blocked standard output is no reason to stop serving.
+    let _ = written.recv_timeout(ANNOUNCE_TIMEOUT);
 }
