@@ -14,6 +14,7 @@ use crate::spread::Sites;
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 const FREE_SPACE: &str = "Enlarge a disk, shorten retention, or add a node.";
+const FREE_INODES: &str = "Delete other programs' files from it, or enlarge it; `df -i` shows the inodes.";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WarningKind {
@@ -94,11 +95,17 @@ impl HealthTracker {
         }
         operations.extend(drains(metadata).chain(missing_groups(metadata)));
         let full = observed.nodes.iter().filter(|(_, status)| status.over_limit);
-        warnings.extend(full.map(|(node, _)| Warning {
-            kind: WarningKind::DiskOverLimit,
-            subject: node.clone(),
-            message: format!("The disk of {node} is over its limit."),
-            remedy: FREE_SPACE.to_owned(),
+        warnings.extend(full.map(|(node, status)| {
+            let (problem, remedy) = match status.lacks_inodes {
+                true => ("out of inodes", FREE_INODES),
+                false => ("over its limit", FREE_SPACE),
+            };
+            Warning {
+                kind: WarningKind::DiskOverLimit,
+                subject: node.clone(),
+                message: format!("The disk of {node} is {problem}."),
+                remedy: remedy.to_owned(),
+            }
         }));
         let before = std::mem::take(&mut self.0);
         for operation in operations {

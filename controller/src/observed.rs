@@ -19,6 +19,8 @@ pub struct NodeStatus {
     pub usable_bytes: Option<u64>,
     /// Whether its disk is over that limit.
     pub over_limit: bool,
+    /// Whether that is for lack of inodes.
+    pub lacks_inodes: bool,
     /// Its replicas, by the number of the Raft group.
     pub replicas: BTreeMap<u16, ReplicaStatus>,
     /// The bytes that it has downloaded for a restore, by the number of the Raft group.

@@ -38,6 +38,12 @@ impl SmallDisk {
         run(Command::new("mount").args(["-o", "remount,ro"]).arg(self.path()))
     }
 
+    /// Limits the number of files and directories.
+    pub fn limit_inodes(&self, inodes: u64) -> Result<()> {
+        let options = format!("remount,nr_inodes={inodes}");
+        run(Command::new("mount").args(["-o", &options]).arg(self.path()))
+    }
+
     /// Returns the free space in bytes.
     pub fn free_bytes(&self) -> Result<u64> {
         let space = rustix::fs::statvfs(self.path())?;

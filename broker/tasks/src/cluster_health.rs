@@ -58,7 +58,8 @@ pub fn with_storage(broker: &Broker, info: NodeInfo) -> NodeInfo {
         free_bytes: disk.map(DiskUsage::free_bytes),
         total_bytes: disk.map(|disk| disk.total_bytes),
         usable_bytes: disk.map(|disk| disk.usable_bytes(policy)),
-        disk_over_limit: disk.is_some_and(|disk| disk.is_full(policy.disk_used_percent_max)),
+        disk_over_limit: disk.is_some_and(|disk| disk.lacks_inodes || disk.is_full(policy.disk_used_percent_max)),
+        lacks_inodes: disk.is_some_and(|disk| disk.lacks_inodes),
         replicas: broker.replicas.infos(),
         downloads: broker.replicas.downloads.lock().clone(),
         ..info
@@ -73,6 +74,7 @@ fn node_status(info: NodeInfo) -> NodeStatus {
         stopping: info.stopping || info.leaving,
         usable_bytes: info.usable_bytes,
         over_limit: info.disk_over_limit || is_under_pressure && info.usable_bytes == Some(0),
+        lacks_inodes: info.lacks_inodes,
         replicas: replicas.map(|(number, info)| (number, replica_status(info))).collect(),
         downloaded: downloads.map(|(number, info)| (number, info.bytes_done)).collect(),
     }

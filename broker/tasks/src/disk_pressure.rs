@@ -69,6 +69,7 @@ fn check_disk(broker: &Broker, level: DiskUsage) {
     let full = level.rejects_sends(&broker.settings.policy);
     if broker.condition.set_disk_full(full) != full {
         let change = match full {
+            true if level.lacks_inodes => "disk is out of inodes; rejecting sends until files are deleted",
             true => "disk is full; rejecting sends until space is freed",
             false => "disk has free space again; accepting sends",
         };

@@ -3,6 +3,9 @@
 //! Sends leave a *reserve* of free space ([`DiskUsage::reserve_bytes`]) for the work that frees space. Deliveries of
 //! waiting messages use its first half. Reclaiming uses nearly all of it, so that deliveries cannot stop it. The rest
 //! is for commands, such as those that expire messages.
+//!
+//! A lack of inodes rejects sends too, because the log could not start its next file. It deletes no messages early: a log
+//! has so few files that all of them would go without freeing enough.
 
 use std::path::Path;
 
@@ -11,6 +14,8 @@ use flotilla_config::{OnDiskPressure, Policy};
 /// Sends are rejected below this much free space, regardless of the percentage: in-flight requests, log preallocation
 /// and data other than messages still need space. A small disk keeps a quarter of its size instead.
 const FREE_BYTES_MIN: u64 = 64 << 20;
+/// Sends are rejected below this many free inodes, or a quarter of all if that is less. Checkpoints and reclaiming need the rest.
+const FREE_INODES_MIN: u64 = 1024;
 
 /// Usage of a file system.
 #[derive(Clone, Copy, Debug)]
@@ -18,6 +23,8 @@ pub struct DiskUsage {
     pub used_percent: u64,
     pub free_bytes: u64,
     pub total_bytes: u64,
+    /// Whether hardly any more files can be created.
+    pub lacks_inodes: bool,
 }
 
 impl DiskUsage {
@@ -27,6 +34,7 @@ impl DiskUsage {
             used_percent: 100 - free_percent.min(100) as u64,
             free_bytes,
             total_bytes,
+            lacks_inodes: false,
         }
     }
 
@@ -34,7 +42,15 @@ impl DiskUsage {
     pub fn of(directory: &Path) -> Option<Self> {
         let space = rustix::fs::statvfs(directory).ok().filter(|space| space.f_blocks > 0)?;
         let bytes = |blocks: u64| blocks.saturating_mul(space.f_frsize);
-        Some(Self::new(bytes(space.f_blocks), bytes(space.f_bavail)))
+        Some(Self::new(bytes(space.f_blocks), bytes(space.f_bavail)).with_inodes(space.f_files, space.f_favail))
+    }
+
+    /// A file system without a limit, such as Btrfs, reports a `total` of zero.
+    fn with_inodes(self, total: u64, free: u64) -> Self {
+        Self {
+            lacks_inodes: free < FREE_INODES_MIN.min(total / 4),
+            ..self
+        }
     }
 
     /// Returns the usage once `bytes` are deleted.
@@ -93,6 +109,9 @@ impl DiskUsage {
 
     /// Returns about how many bytes can be written before the disk is under pressure, erring low.
     pub fn usable_bytes(self, policy: &Policy) -> u64 {
+        if self.lacks_inodes {
+            return 0;
+        }
         let percent_left = policy.disk_used_percent_max.saturating_sub(self.used_percent);
         let by_percent = self.free_bytes() / 100_u64.saturating_sub(self.used_percent).max(1) * percent_left;
         let kept = match policy.on_disk_pressure {
@@ -114,7 +133,7 @@ impl DiskUsage {
 
     /// Returns true if sends must be rejected.
     pub fn rejects_sends(self, policy: &Policy) -> bool {
-        self.free_bytes < self.reject_below_bytes(policy)
+        self.lacks_inodes || self.free_bytes < self.reject_below_bytes(policy)
     }
 }
 
@@ -159,6 +178,22 @@ mod tests {
         assert_eq!(told, [0, 3, 896, 1024, 1024, 1280]);
         let left = level(FREE_BYTES_MIN - 1);
         assert!(left.is_full(99) && left.has_space_for(1 << 20) && !left.has_space_for(FREE_BYTES_MIN));
+    }
+
+    #[test]
+    fn lack_of_inodes_rejects_sends_but_deletes_nothing() {
+        let policy = Policy {
+            on_disk_pressure: OnDiskPressure::Delete,
+            ..Policy::default()
+        };
+        let disk = |(total, free)| mib(1024, 1000).with_inodes(total, free);
+        for enough in [(1 << 20, 1024), (400, 100), (0, 0)].map(disk) {
+            assert!(!enough.rejects_sends(&policy) && enough.usable_bytes(&policy) > 0);
+        }
+        for short in [(1 << 20, 1023), (400, 99)].map(disk) {
+            assert!(short.rejects_sends(&policy) && !short.is_under_pressure(&policy));
+            assert_eq!(short.usable_bytes(&policy), 0);
+        }
     }
 
     #[test]

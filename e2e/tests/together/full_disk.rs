@@ -166,6 +166,28 @@ fn stays_refused(cluster: &Cluster) -> Result<i32> {
     Ok(tried)
 }
 
+/// Reported as apache/rocketmq#4826: a disk counts as full although it has much free space.
+#[test]
+fn disk_without_inodes_rejects_sends_and_says_why() -> Result<()> {
+    let Some(disk) = disk() else { return Ok(()) };
+    let (cluster, _) = start(1, &disk);
+    let (http, mut client) = (cluster.http(0), cluster.client(0)?);
+    let inodes = 1000;
+    disk.limit_inodes(inodes)?;
+    let other_program = disk.path().join("other-program");
+    fs::create_dir(&other_program)?;
+    let filled = (0..inodes).try_for_each(|number| fs::write(other_program.join(number.to_string()), ""));
+    assert!(filled.is_err());
+
+    http.await_metric("flotilla_disk_full", GOES_ON_WITHIN, |full| full == 1.0)?;
+    assert!(client.send(TOPIC, 0, "rejected").is_err_and(|error| is_refusal(&error)));
+    http.await_warning("disk_over_limit", "The disk of n1 is out of inodes.", GOES_ON_WITHIN)?;
+    fs::remove_dir_all(other_program)?;
+    wait::until("sends resume", GOES_ON_WITHIN, || {
+        client.send(TOPIC, 0, "stored").map(|_| Some(()))
+    })
+}
+
 /// The API, the metric and a strict health check report the disk of the first node.
 fn is_reported(cluster: &Cluster) -> Result<()> {
     let (http, admin) = (cluster.http(0), cluster.admin_command(0));

@@ -58,6 +58,9 @@ fn measure_now(directory: &Path, used_percent_max: u64) -> io::Result<DiskReport
     let magic = rustix::fs::statfs(directory)?.f_type as u32;
     let known = FILE_SYSTEMS.iter().find(|(number, _)| *number == magic);
     let usage = DiskUsage::of(directory).ok_or_else(|| io::Error::other("the file system reports no size"))?;
+    if usage.lacks_inodes {
+        return Err(io::Error::other("the file system is out of inodes"));
+    }
     Ok(DiskReport {
         file_system: known.map_or_else(|| format!("{magic:#x}"), |(_, name)| (*name).to_owned()),
         fsync_us: shortest_fsync(&directory.join(PROBE_FILE))?.as_micros() as u64,

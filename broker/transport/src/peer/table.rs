@@ -82,6 +82,9 @@ pub struct NodeInfo {
     /// Whether its disk is over `policy.disk_used_percent_max`, or nearly full.
     #[serde(default)]
     pub disk_over_limit: bool,
+    /// Whether its disk is nearly out of inodes. It then counts as over its limit.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_inodes: bool,
     /// The deduplication keys that each of its replicas has memory for.
     #[serde(default)]
     pub unique_keys_max: Option<u64>,
