@@ -234,7 +234,7 @@ impl Node {
         };
         tasks.start(&broker, withdrawal);
         tasks.start(&broker, advertiser);
-        let mut manager = ReplicaManager::new(broker.clone(), volume);
+        let mut manager = ReplicaManager::new(broker.clone(), volume, displaced.clone());
         manager.reconcile().await;
         let readiness = Readiness::new(tokio::time::Instant::now());
         tasks.start(&broker, readiness_check::ReadinessCheck(readiness));
@@ -259,8 +259,8 @@ impl Node {
         })
     }
 
-    /// Waits for a fatal error and returns its description: the volume is banned, another volume registered under this
-    /// node's name, the metadata was rejected, or an essential task panicked.
+    /// Waits for a fatal error and returns its description: the volume is banned or gone, another volume registered under
+    /// this node's name, the metadata was rejected, or an essential task panicked.
     pub fn must_end(&self) -> BoxFuture<'_, String> {
         Box::pin(self.wait_for_fatal_error())
     }

@@ -32,7 +32,7 @@ use flotilla_controller::metadata::RaftGroup;
 use flotilla_controller::recovery::{GroupRecovery, RecoverySource, RecoveryStep};
 use flotilla_process::fail_point;
 use flotilla_process::tasks::{TaskGroup, stopped};
-use flotilla_process::volume::{GROUPS, OpenedReplica, Volume, VolumeError, remove_group};
+use flotilla_process::volume::{GROUPS, OpenedReplica, ReplicaWatch, Volume, VolumeError, remove_group};
 use flotilla_raft_store::blocking;
 use flotilla_raft_store::disk::files::FileDisk;
 use flotilla_raft_store::format;
@@ -64,6 +64,8 @@ const RECREATE_BACKOFF: Duration = Duration::from_secs(3600);
 pub struct ReplicaManager {
     broker: Arc<Broker>,
     volume: Volume,
+    /// Ends the node with the given reason.
+    fatal: watch::Sender<Option<String>>,
     running: BTreeMap<u16, RunningReplica>,
     /// The shutdown task of the last closed replica, by Raft group. Until it ends, a stalled write may reach the
     /// replica's files, so they must not be opened, replaced or deleted.
@@ -100,10 +102,11 @@ struct ViolationRecord {
 
 impl ReplicaManager {
     /// Creates a manager for the replicas in `volume`.
-    pub fn new(broker: Arc<Broker>, volume: Volume) -> Self {
+    pub fn new(broker: Arc<Broker>, volume: Volume, fatal: watch::Sender<Option<String>>) -> Self {
         Self {
             broker,
             volume,
+            fatal,
             running: BTreeMap::new(),
             closing: BTreeMap::new(),
             failed: BTreeMap::new(),
@@ -121,6 +124,10 @@ impl ReplicaManager {
 
     /// Opens, closes and repairs replicas to match the metadata.
     pub async fn reconcile(&mut self) {
+        if let Some(reason) = self.volume.loss() {
+            self.fatal.send_replace(Some(reason));
+            return;
+        }
         let (wanted, forced) = assigned_replicas(&self.broker, self.volume.id());
         let obsolete = self.running.iter().filter(|(number, running)| {
             let (identity, id) = (running.replica.identity, running.replica.id);
@@ -416,7 +423,9 @@ impl ReplicaManager {
 
     async fn close(&mut self, number: u16) {
         if let Some(running) = self.running.remove(&number) {
+            let (name, watch) = (running.replica.name.clone(), running.watch.clone());
             self.closing.insert(number, running.close(&self.broker).await);
+            self.volume.set_aside_if_lost(&name, &watch);
         }
     }
 
@@ -454,6 +463,7 @@ impl ReplicaManager {
             replica: replica.clone(),
             is_hidden: forced.is_some(),
             tasks: TaskGroup::new(&self.broker.metrics),
+            watch: ReplicaWatch::new(directory),
         };
         let broker = self.broker.clone();
         if running.is_hidden {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use flotilla_cluster_view::{Broker, OnReplica};
 use flotilla_process::fail_point;
 use flotilla_process::tasks::TaskGroup;
+use flotilla_process::volume::ReplicaWatch;
 use flotilla_replica::Replica;
 use flotilla_tasks::spawn;
 use tokio::task::JoinHandle;
@@ -21,13 +22,16 @@ pub(super) struct RunningReplica {
     /// Whether it is hidden from requests, because its Raft group is being recovered.
     pub(super) is_hidden: bool,
     pub(super) tasks: TaskGroup,
+    pub(super) watch: ReplicaWatch,
 }
 
 impl RunningReplica {
     /// Returns the reason why the replica cannot continue, if any.
     pub(super) fn closed(&self) -> Option<String> {
         let broken = self.tasks.has_panicked().then(|| "a replica task panicked".to_owned());
-        self.replica.group.status().closed.or(broken)
+        let group = &self.replica.group;
+        let lost = self.watch.loss(|| group.active_log_file());
+        lost.or(group.status().closed).or(broken)
     }
 
     /// Lets requests reach the replica, and starts its background tasks.

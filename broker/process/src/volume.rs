@@ -23,14 +23,18 @@ use flotilla_raft_store::format::{Format, NewerFormat};
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
+use tracing::warn;
 
 use crate::timeouts::ShortTimeout;
 
 mod downgrade_guard;
 mod layout;
+mod watch;
 
 pub use downgrade_guard::block_first_release;
 pub use layout::LAYOUT;
+pub use watch::ReplicaWatch;
+use watch::WatchedPath;
 
 /// The format of `volume.json`.
 pub const LABEL: Format = Format::new("volume.json", 1);
@@ -41,12 +45,19 @@ const BINARY_VERSION: &str = env!("CARGO_PKG_VERSION");
 /// How long to wait for another process to release the directory.
 const LOCK_TIMEOUT: ShortTimeout = ShortTimeout(Duration::from_secs(5));
 const LOCK_POLL: Duration = Duration::from_millis(100);
+const LOCK_FILE: &str = "lock";
 /// Created by a process that finds the directory locked, as a signal to the lock holder.
 const CLAIM: &str = "lock.wanted";
 /// The interval between checks for that file.
 const CLAIM_POLL: Duration = Duration::from_millis(500);
 /// Separates the Raft group name from the replica id in the name of a directory that was set aside.
 const SET_ASIDE: &str = ".replica-";
+
+/// What to do if `version` is damaged or missing.
+const VERSION_REMEDY: &str = "copy the file `version` from the data directory of another process of this cluster";
+/// What to do if `volume.json` is damaged or missing. An outdated copy would disown the replicas that it does not list.
+const LABEL_REMEDY: &str = "it identifies this directory, so no copy can replace it; move the directory aside and start the process \
+                            on an empty one, which is filled from the other replicas; if there are none, restore a backup";
 
 /// The kind of process that owns a data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -90,6 +101,8 @@ pub struct Volume {
     label: VolumeLabel,
     /// The operating system releases the lock when the process exits for any reason.
     _lock: File,
+    /// The lock file stands for the whole volume, because a mount point remains when its contents are deleted.
+    lock_path: WatchedPath,
 }
 
 /// Optional version fields of `volume.json`. The first release ignores both and drops them when it writes the file.
@@ -207,7 +220,7 @@ impl Volume {
         let label = match fs::read(&label_path) {
             Ok(bytes) => read_label(&label_path, &bytes)?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                check_unused(directory, &label_path)?;
+                check_unused(directory, &label_path, LABEL_REMEDY)?;
                 let label = VolumeLabel {
                     head: LabelVersions {
                         format: None,
@@ -230,6 +243,7 @@ impl Volume {
             directory: directory.to_owned(),
             label,
             _lock: lock,
+            lock_path: WatchedPath::new(directory.join(LOCK_FILE)),
         };
         volume.record_version()?;
         Ok(volume)
@@ -260,6 +274,33 @@ impl Volume {
     /// Returns the path of the data directory.
     pub fn directory(&self) -> &Path {
         &self.directory
+    }
+
+    /// Returns why the process must end, if the directory was deleted or replaced since it was opened.
+    pub fn loss(&self) -> Option<String> {
+        self.lock_path.is_gone().then(|| {
+            format!(
+                "the data directory {} or its lock file was deleted or replaced while in use, so nothing more can be stored \
+                 safely; keep cleanup jobs out of it, and start the process again: on an empty directory, it copies its data \
+                 from the others",
+                self.directory.display()
+            )
+        })
+    }
+
+    /// Sets aside what remains of a replica that has just closed, if its log's directory was deleted or replaced. The
+    /// replica then counts as lost, and cannot reopen under its id without its votes and entries.
+    pub fn set_aside_if_lost(&self, raft_group: &str, watch: &ReplicaWatch) {
+        let is_lost = watch.log.is_gone() && watch.directory.exists() && !self.lock_path.is_gone();
+        let Some(replica) = self.opened(raft_group).filter(|_| is_lost) else {
+            return;
+        };
+        let aside = set_aside_path(&watch.directory, replica);
+        let path = aside.display();
+        match fs::rename(&watch.directory, &aside).and_then(|()| sync_parent(&aside)) {
+            Ok(()) => warn!(%path, "set aside the remains of a replica that lost its log"),
+            Err(error) => warn!(%path, %error, "failed to set aside the remains of a replica that lost its log"),
+        }
     }
 
     /// Returns the cluster that the directory belongs to, once it has joined one.
@@ -522,7 +563,7 @@ fn remove_claim(directory: &Path) {
 
 /// Locks the directory. Fails if another process holds the lock.
 pub fn lock(directory: &Path) -> Result<File, VolumeError> {
-    let path = directory.join("lock");
+    let path = directory.join(LOCK_FILE);
     let io_error = VolumeError::io_at(&path);
     let file = File::options()
         .create(true)
@@ -538,11 +579,11 @@ pub fn lock(directory: &Path) -> Result<File, VolumeError> {
 }
 
 /// Fails if `directory` holds data, because only a new one may lack the file `missing`.
-fn check_unused(directory: &Path, missing: &Path) -> Result<(), VolumeError> {
+fn check_unused(directory: &Path, missing: &Path, remedy: &str) -> Result<(), VolumeError> {
     if directory.join(GROUPS).exists() {
         return Err(VolumeError::Unreadable {
             path: missing.to_owned(),
-            reason: "file is missing, but the data directory contains Raft groups".to_owned(),
+            reason: format!("file is missing, but the data directory contains Raft groups; {remedy}"),
         });
     }
     Ok(())
@@ -551,7 +592,7 @@ fn check_unused(directory: &Path, missing: &Path) -> Result<(), VolumeError> {
 fn read_label(path: &Path, bytes: &[u8]) -> Result<VolumeLabel, VolumeError> {
     let unreadable = |error: serde_json::Error| VolumeError::Unreadable {
         path: path.to_owned(),
-        reason: error.to_string(),
+        reason: format!("file is damaged ({error}); {LABEL_REMEDY}"),
     };
     let head: LabelVersions = serde_json::from_slice(bytes).map_err(unreadable)?;
     let format = LABEL.check(head.format.unwrap_or(1));

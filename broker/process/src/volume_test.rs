@@ -197,3 +197,77 @@ fn reopened_volume_keeps_bootstrap_record_and_wiped_volume_gets_new_id() {
     assert_ne!(volume.id(), id);
     assert!(volume.bootstrap().is_none() && volume.cluster().is_none());
 }
+
+/// Reported as apache/rocketmq#1498.
+#[test]
+fn damaged_or_missing_version_and_label_are_reported_with_a_remedy() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut volume = open(directory.path()).unwrap();
+    volume.open_group("g1", Path::new("groups/g1"), replica(4)).unwrap();
+    drop(volume);
+    for (name, remedy) in [("version", VERSION_REMEDY), ("volume.json", LABEL_REMEDY)] {
+        let path = directory.path().join(name);
+        let intact = fs::read(&path).unwrap();
+        let assert_refused = |problem: &str| {
+            let error = open(directory.path()).unwrap_err().to_string();
+            let says = error.contains(&format!("{name}: file is {problem}")) && error.ends_with(remedy);
+            assert!(says, "{error}");
+        };
+        for damaged in [vec![0; intact.len()], vec![0xff; intact.len()], Vec::new()] {
+            fs::write(&path, &damaged).unwrap();
+            assert_refused("damaged");
+            assert_eq!(fs::read(&path).unwrap(), damaged);
+        }
+        fs::remove_file(&path).unwrap();
+        assert_refused("missing");
+        fs::write(&path, intact).unwrap();
+        open(directory.path()).unwrap();
+    }
+}
+
+/// Reported for NATS as nats-io/nats-server#2922.
+#[test]
+fn deleted_or_replaced_volume_is_lost_but_an_inaccessible_one_is_not() {
+    let parent = tempfile::tempdir().unwrap();
+    let (path, aside) = (parent.path().join("data"), parent.path().join("aside"));
+    let volume = open(&path).unwrap();
+    assert_eq!(volume.loss(), None);
+    fs::rename(&path, &aside).unwrap();
+    assert!(volume.loss().is_some());
+    // Permissions do not stop root, but a link to itself does.
+    std::os::unix::fs::symlink(&path, &path).unwrap();
+    assert_eq!(volume.loss(), None);
+    fs::remove_file(&path).unwrap();
+    let other = open(&path).unwrap();
+    assert!(volume.loss().is_some());
+    fs::remove_dir_all(&path).unwrap();
+    fs::create_dir(&path).unwrap();
+    assert!(other.loss().is_some());
+}
+
+#[test]
+fn replica_that_lost_its_log_while_open_does_not_reopen_empty() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = Path::new("groups/g1");
+    let mut volume = open(directory.path()).unwrap();
+    let group = volume.open_group("g1", path, replica(4)).unwrap();
+    let (log, file) = (group.join("commitlog"), group.join("commitlog/0.log"));
+    fs::create_dir(&log).unwrap();
+    fs::write(&file, "x").unwrap();
+    let watch = ReplicaWatch::new(group.clone());
+    assert_eq!(watch.loss(|| Some(file.clone())), None);
+
+    fs::remove_file(&file).unwrap();
+    let until_trimmed = std::cell::Cell::new(Some(file.clone()));
+    assert_eq!(watch.loss(|| until_trimmed.take()), None);
+    assert!(watch.loss(|| Some(file.clone())).unwrap().contains("0.log was deleted"));
+    volume.set_aside_if_lost("g1", &watch);
+    assert_eq!(volume.open_group("g1", path, replica(4)).unwrap(), group);
+
+    fs::remove_dir(&log).unwrap();
+    assert!(watch.loss(|| None).unwrap().contains("commitlog was deleted"));
+    volume.set_aside_if_lost("g1", &watch);
+    let outcome = volume.open_group("g1", path, replica(4));
+    assert!(matches!(outcome, Err(VolumeError::Lost(_))), "{outcome:?}");
+    assert_eq!(volume.open_group("g1", path, replica(9)).unwrap(), group);
+}

@@ -55,7 +55,7 @@ use flotilla_process::memory;
 use flotilla_process::metrics::Metrics;
 use flotilla_process::readiness::Readiness;
 use flotilla_process::tasks::TaskGroup;
-use flotilla_process::volume::{Owner, Role, Volume};
+use flotilla_process::volume::{Owner, ReplicaWatch, Role, Volume};
 use flotilla_protocol_servers::remoting::serve_remoting;
 use flotilla_raft_store::group::{GroupConfig, Timing};
 use flotilla_raft_store::identity::GroupIdentity;
@@ -93,7 +93,7 @@ const TIMING: Timing = Timing {
 /// How long to wait for a routable node before serving clients, and how often to check for one.
 const FIRST_NODE_TIMEOUT: Duration = Duration::from_secs(2);
 const FIRST_NODE_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Interval between checks whether this controller was removed, or refused as banned.
+/// Interval between checks whether this controller was removed, is refused as banned, or has lost its files.
 const BAN_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a graceful shutdown waits for the leadership transfer.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -129,7 +129,8 @@ pub struct ControllerProcess {
     clients: TaskGroup,
     tasks: TaskGroup,
     /// Keeps the data directory locked while the controller runs.
-    _volume: Volume,
+    volume: Volume,
+    watch: ReplicaWatch,
 }
 
 impl ControllerListeners {
@@ -394,7 +395,8 @@ impl ControllerProcess {
             feed,
             clients: TaskGroup::new(&metrics),
             tasks,
-            _volume: volume,
+            watch: ReplicaWatch::new(volume.directory().join(DIRECTORY)),
+            volume,
         };
         if let Some(name_server) = name_server {
             process
@@ -420,7 +422,7 @@ impl ControllerProcess {
         tokio::select! {
             outcome = has_metadata => outcome.context("failed to wait for cluster bootstrap")?,
             // A replica that no leader reaches may never apply its log.
-            refusal = excluded(&self.peers, &self.quorum) => return Err(refusal.into()),
+            reason = self.excluded() => return Err(reason),
         }
         let id = self.feed.read(|metadata| metadata.cluster.id.clone());
         let id = flotilla_controller::protocol::cluster_id_bytes(&id).context("invalid cluster id")?;
@@ -478,20 +480,35 @@ impl ControllerProcess {
         &self.feed
     }
 
-    /// Waits for a fatal error and returns its description: the controller was removed, the volume is banned, the replica
-    /// closed itself, or an essential task panicked.
+    /// Waits for a fatal error and returns its description: the controller was removed, the volume is banned or gone,
+    /// the replica closed itself, or an essential task panicked.
     pub fn must_end(&self) -> BoxFuture<'_, String> {
         Box::pin(self.wait_for_fatal_error())
     }
 
     async fn wait_for_fatal_error(&self) -> String {
         let reason = tokio::select! {
-            refusal = excluded(&self.peers, &self.quorum) => refusal.to_string(),
+            reason = self.excluded() => reason.to_string(),
             reason = self.group.closed() => format!("its replica closed itself: {reason}"),
             () = self.clients.panicked() => "a client listener panicked".to_owned(),
             () = self.tasks.panicked() => "a task panicked".to_owned(),
         };
         format!("controller {}: {reason}", self.name)
+    }
+
+    /// Waits until this controller was removed, has lost its files, or is refused by another because its volume is banned.
+    async fn excluded(&self) -> anyhow::Error {
+        while !self.peers.is_refused_as_banned() {
+            if self.quorum.book.is_removed(self.quorum.replica) {
+                return Refusal::ControllerRemoved(self.quorum.name.clone()).into();
+            }
+            let lost_log = || self.watch.loss(|| self.group.active_log_file());
+            if let Some(reason) = self.volume.loss().or_else(lost_log) {
+                return anyhow::Error::msg(reason);
+            }
+            tokio::time::sleep(BAN_POLL_INTERVAL).await;
+        }
+        Refusal::VolumeBanned(self.peers.volume().to_owned()).into()
     }
 
     /// Waits until the other controllers have a quorum without this one, `max_wait` elapses, or `hurry` completes. Call
@@ -511,19 +528,9 @@ impl ControllerProcess {
             warn!("timed out closing the controller replica");
         }
         self.tasks.stop("tasks").await;
+        self.volume.set_aside_if_lost(GROUP_NAME, &self.watch);
         info!(node_id = self.name, "controller stopped");
     }
-}
-
-/// Waits until this controller was removed, or another has refused it because its volume is banned.
-async fn excluded(peers: &Peers, quorum: &QuorumMonitor) -> Refusal {
-    while !peers.is_refused_as_banned() {
-        if quorum.book.is_removed(quorum.replica) {
-            return Refusal::ControllerRemoved(quorum.name.clone());
-        }
-        tokio::time::sleep(BAN_POLL_INTERVAL).await;
-    }
-    Refusal::VolumeBanned(peers.volume().to_owned())
 }
 
 fn id_bytes(bootstrap: &BootstrapRecord) -> anyhow::Result<[u8; 16]> {

@@ -2,14 +2,17 @@
 //! Raft leaders catch it up without operator action.
 
 use std::collections::BTreeMap;
+use std::fs;
 use std::io::ErrorKind;
 use std::net::TcpStream;
+use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::history::Dump;
-use flotilla_e2e::process::READY;
+use flotilla_e2e::process::{Process, READY};
 use flotilla_e2e::progress;
 use flotilla_e2e::wait;
 
@@ -150,4 +153,74 @@ fn node_rejects_clients_until_it_has_joined_its_cluster() -> Result<()> {
     }
     cluster.launch_all()?;
     cluster.client(0).map(drop)
+}
+
+/// Deletes a directory in which a process may be creating files.
+fn delete(directory: &Path) -> Result<()> {
+    wait::until("the directory is deleted", READY, || {
+        Ok(Some(fs::remove_dir_all(directory)?))
+    })
+}
+
+/// Deletes the data of a running process, which must exit and say why. Then starts it again.
+fn delete_data_of<P>(process: &mut Process<P>) -> Result<()> {
+    // In one step, so that the process cannot notice a part of it first.
+    let deleted = process.data().with_extension("deleted");
+    fs::rename(process.data(), &deleted)?;
+    delete(&deleted)?;
+    let status = wait::until("the process exits", READY, || process.ended())?;
+    let log = process.logged()?;
+    let says = |last: &str| last.contains("the data directory") && last.contains("deleted or replaced");
+    ensure!(!status.success() && log.lines().last().is_some_and(says), "{log}");
+    process.bury()?;
+    process.launch()
+}
+
+/// Reported for NATS as nats-io/nats-server#2922.
+#[test]
+fn process_exits_when_its_data_directory_is_deleted() -> Result<()> {
+    let mut cluster = Cluster::start(3)?;
+    cluster.http(0).create_topic(TOPIC, QUEUES)?;
+    send(&cluster, 0, "before")?;
+    let before = view(&cluster, 1);
+    delete_data_of(&mut cluster.nodes_mut()[0])?;
+    cluster.await_whole()?;
+    cluster.await_alike(CAUGHT_UP_WITHIN)?;
+    assert_eq!(view(&cluster, 0), before);
+    delete_data_of(&mut cluster.controllers_mut()[0])
+}
+
+#[test]
+fn replica_is_rebuilt_when_its_files_are_deleted_under_a_running_node() -> Result<()> {
+    let mut cluster = Cluster::start(3)?;
+    cluster.http(0).create_topic(TOPIC, QUEUES)?;
+    send(&cluster, 0, "before")?;
+    cluster.await_alike(CAUGHT_UP_WITHIN)?;
+    let (before, ids) = (view(&cluster, 1), replicas(&cluster, 1)?);
+    delete(&cluster.replica_directory(0, "g1"))?;
+    delete(&cluster.replica_directory(0, "g2").join("commitlog"))?;
+    let mut find = Command::new("find");
+    find.arg(cluster.replica_directory(0, "g3").join("commitlog"));
+    ensure!(find.args(["-name", "*.log", "-delete"]).status()?.success());
+
+    wait::until("the node closes the replicas", CAUGHT_UP_WITHIN, || {
+        let log = cluster.nodes()[0].logged()?;
+        let says = ["g1/commitlog", "g2/commitlog", "g3/commitlog/files-"];
+        let closings = || log.lines().filter(|line| line.contains("deleted or replaced"));
+        Ok(says
+            .iter()
+            .all(|path| closings().any(|line| line.contains(path)))
+            .then_some(()))
+    })?;
+    wait::until("the replicas without a vote get new ids", CAUGHT_UP_WITHIN, || {
+        let now = replicas(&cluster, 1)?;
+        Ok(["g1", "g2"]
+            .iter()
+            .all(|group| now[*group]["n1"] != ids[*group]["n1"])
+            .then_some(()))
+    })?;
+    cluster.await_whole()?;
+    cluster.await_alike(CAUGHT_UP_WITHIN)?;
+    assert_eq!(view(&cluster, 0), before);
+    Ok(())
 }

@@ -24,7 +24,7 @@
 //!   repaired from another replica or reported, never truncated.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use tokio::sync::oneshot;
@@ -502,6 +502,13 @@ impl<D: Disk> CommitLog<D> {
             bytes: entry.file.space.allocated(),
         };
         self.shared().state.lock().files.iter().map(info).collect()
+    }
+
+    /// Returns the path of the file that appends go to, once it exists. The log unlinks a file only after it has stopped
+    /// returning it here.
+    pub fn active_file(&self) -> Option<PathBuf> {
+        let file = self.shared().state.lock().files.back()?.file.clone();
+        file.handle().map(|_| file.path())
     }
 
     /// Rolls at `bytes` from now on, or at [`LogOptions::file_bytes`] if that is less. If the last file is already

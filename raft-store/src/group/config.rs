@@ -32,6 +32,9 @@ pub struct GroupConfig {
 }
 
 impl GroupConfig {
+    /// The name of the log's directory within that of the replica.
+    pub const LOG_DIRECTORY: &str = "commitlog";
+
     /// Returns whether this replica's log can be replayed onto a state whose last entry is `from`. The log must be
     /// closed. `applied` is the last entry of the replica's current state.
     pub async fn log_continues<D: Disk>(
@@ -64,7 +67,7 @@ impl GroupConfig {
     }
 
     pub(super) fn log_directory(&self) -> PathBuf {
-        self.folder.join("commitlog")
+        self.folder.join(Self::LOG_DIRECTORY)
     }
 
     /// Returns the part of `log_tail_bytes` that holds the newest entries decompressed.

@@ -1,6 +1,7 @@
 //! Trims the start of the log once the durable state no longer needs it.
 
 use std::io;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use openraft::AsyncRuntime;
@@ -77,6 +78,11 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, S: StateMachine> Group<Rt, D, T, S
     /// Returns the log files, oldest first.
     pub fn log_files(&self) -> Vec<LogFileInfo> {
         self.shared.log.files()
+    }
+
+    /// See [`crate::commit_log::CommitLog::active_file`].
+    pub fn active_log_file(&self) -> Option<PathBuf> {
+        self.shared.log.active_file()
     }
 
     /// Rolls the log at `bytes` from now on, or at the configured size if that is less. The last file is never removed,

@@ -10,7 +10,7 @@ use std::path::Path;
 
 use flotilla_raft_store::format::Format;
 
-use super::{VolumeError, check_unused, write_durably};
+use super::{VERSION_REMEDY, VolumeError, check_unused, write_durably};
 
 /// The highest layout that this binary supports. Layout 3 is layout 2 under a number that the first release rejects:
 /// that release is unaware of feature levels and must not open the directories of clusters that have moved past its
@@ -40,13 +40,21 @@ pub(super) fn migrate(directory: &Path, steps: &[Migration]) -> Result<(), Volum
     let path = directory.join("version");
     let write =
         |layout: u32| write_durably(&path, format!("{PREFIX}{layout}\n").as_bytes()).map_err(VolumeError::io_at(&path));
-    let mut layout = match fs::read_to_string(&path) {
-        Ok(found) => parse_layout(&found).ok_or(VolumeError::Version {
-            path: path.clone(),
-            found,
-        })?,
+    let mut layout = match fs::read(&path) {
+        Ok(bytes) => {
+            let found = String::from_utf8_lossy(&bytes).into_owned();
+            match parse_layout(&found) {
+                Some(layout) => layout,
+                // The label shows that this is a volume, and not the directory of another program.
+                None if directory.join("volume.json").exists() => {
+                    let reason = format!("file is damaged; {VERSION_REMEDY}");
+                    return Err(VolumeError::Unreadable { path, reason });
+                }
+                None => return Err(VolumeError::Version { path, found }),
+            }
+        }
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            check_unused(directory, &path)?;
+            check_unused(directory, &path, VERSION_REMEDY)?;
             return write(CURRENT);
         }
         Err(reason) => return Err(VolumeError::Io { path, reason }),
