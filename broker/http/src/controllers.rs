@@ -151,6 +151,8 @@ pub fn describe(broker: &Broker, responses: Vec<PolledController>) -> Vec<Contro
         let lost = voters
             .iter()
             .any(|(id, voter)| *voter == name && *id != controller.replica);
+        // Only controllers know the voters. If none tells, those that are down are taken for voters, as in `problem`.
+        let is_presumed_voter = voters.is_empty() && status.is_none();
         let program = status.as_ref().map(|status| &status.program);
         Controller {
             leader: leader.as_ref() == Some(&name),
@@ -160,7 +162,7 @@ pub fn describe(broker: &Broker, responses: Vec<PolledController>) -> Vec<Contro
             machine: status.as_ref().map(|status| status.machine.clone()).unwrap_or_default(),
             replica: controller.replica,
             // While the replica of a lost disk still counts as a voter, a quorum is harder to reach.
-            voter: voters.contains_key(&controller.replica) && !lost,
+            voter: is_presumed_voter || voters.contains_key(&controller.replica) && !lost,
             blocked: status.as_ref().and_then(|status| status.blocked.clone()),
             alive: status.is_some(),
             failing_tasks: status

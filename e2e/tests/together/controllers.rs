@@ -318,3 +318,22 @@ fn wiped_sole_controller_is_not_ready_and_nodes_keep_their_cluster_id() {
     assert!(dump.0.values().all(|queue| queue.messages.len() == 4), "{dump:?}");
     assert!(!http.is_ready().expect("the controller answers"));
 }
+
+#[test]
+fn controllers_that_are_all_down_are_not_reported_as_joining() -> Result<()> {
+    let mut cluster = Cluster::start(1)?;
+    cluster.kill_controllers()?;
+    let status = wait::until("the lost quorum is reported", LEADS_WITHIN, || {
+        let status = cluster.http(0).get_ok("/v1/cluster")?;
+        let is_lost = status["problems"]
+            .to_string()
+            .contains("the controllers have no leader");
+        Ok(is_lost.then_some(status))
+    })?;
+    ensure!(
+        !status["warnings"].to_string().contains("controllers_changing"),
+        "{status}"
+    );
+    ensure!(status["controllers"][0]["voter"] == true, "{status}");
+    Ok(())
+}
