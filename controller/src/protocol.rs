@@ -178,6 +178,19 @@ pub struct Status {
     /// `policy.replicas` in its configuration. 0 for releases before 0.5.0.
     #[serde(default)]
     pub configured_replicas: usize,
+    /// Its certificates that have expired or soon will.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ending_certificates: Vec<EndingCertificate>,
+}
+
+/// A certificate of a process that has expired or soon will, by the clock of that process.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct EndingCertificate {
+    /// A clause that names the certificate and its end.
+    pub description: String,
+    /// Whether it has expired, and the process can neither connect to its peers nor start without it.
+    pub blocks_start: bool,
 }
 
 /// An upgrade that can be finished because every process supports a higher feature level.

@@ -3,10 +3,10 @@
 use std::collections::HashMap;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::{anyhow, bail};
 use bytes::BytesMut;
 use flotilla_api::remoting::frame::{self, RemotingCommand};
 use flotilla_api::remoting::signature::Signer;
@@ -30,6 +30,9 @@ pub struct RemotingClient {
     next_opaque: AtomicI32,
     signer: Option<Signer>,
     reader: AbortHandle,
+    /// How to enable TLS, if this connection has none.
+    tls_advice: Option<&'static str>,
+    has_responded: AtomicBool,
     /// This connection's client id, `ip@process`.
     pub client_id: String,
 }
@@ -49,7 +52,24 @@ impl RemotingClient {
             pending,
             next_opaque: AtomicI32::new(1),
             signer: credentials.map(Credentials::signer),
+            tls_advice: None,
+            has_responded: AtomicBool::new(false),
             client_id,
+        }
+    }
+
+    /// Marks the connection as plaintext. A server that requires TLS closes it without a response, so that error then
+    /// ends with `advice` on how to enable TLS.
+    #[must_use]
+    pub fn without_tls(mut self, advice: &'static str) -> Self {
+        self.tls_advice = Some(advice);
+        self
+    }
+
+    fn connection_lost(&self, what: &str) -> anyhow::Error {
+        match self.tls_advice.filter(|_| !self.has_responded.load(Ordering::Relaxed)) {
+            Some(advice) => anyhow!("{what}; if the server requires TLS, {advice}"),
+            None => anyhow!("{what}"),
         }
     }
 
@@ -67,18 +87,23 @@ impl RemotingClient {
         let (response, receiver) = oneshot::channel();
         match self.pending.lock().as_mut() {
             Some(pending) => pending.insert(request.opaque, response),
-            None => bail!("the connection is closed"),
+            None => return Err(self.connection_lost("the connection is closed")),
         };
         let mut bytes = BytesMut::new();
         request.encode(&mut bytes);
         {
             let mut writer = self.writer.lock().await;
-            writer.write_all(&bytes).await.context("failed to send request")?;
+            let unsent = |error: std::io::Error| self.connection_lost(&format!("failed to send request: {error}"));
+            writer.write_all(&bytes).await.map_err(unsent)?;
             // TLS may still buffer the last bytes.
-            writer.flush().await.context("failed to send request")?;
+            writer.flush().await.map_err(unsent)?;
         }
         match timeout(time_limit, receiver).await {
-            Ok(response) => response.context("connection closed before the response arrived"),
+            Ok(Ok(response)) => {
+                self.has_responded.store(true, Ordering::Relaxed);
+                Ok(response)
+            }
+            Ok(Err(_)) => Err(self.connection_lost("connection closed before the response arrived")),
             Err(_) => {
                 if let Some(pending) = self.pending.lock().as_mut() {
                     pending.remove(&request.opaque);

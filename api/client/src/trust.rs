@@ -4,6 +4,9 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 
+/// Tells the user of a command how to enable TLS.
+pub const TRUST_ADVICE: &str = "pass --trust FILE or set FLOTILLA_TRUST";
+
 #[derive(Clone, Debug, Default, Args)]
 pub struct Trust {
     /// Connect with TLS and trust the node or CA certificates in this PEM file.

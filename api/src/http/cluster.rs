@@ -66,6 +66,8 @@ pub enum WarningKind {
     NoProgress,
     /// A controller is joining or leaving, so the number of controllers does not show how many may fail.
     ControllersChanging,
+    /// A certificate of a process has expired, or soon will.
+    CertificateEnds,
     /// A kind of a later release.
     #[default]
     #[serde(other)]

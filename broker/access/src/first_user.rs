@@ -4,7 +4,7 @@ use std::env;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use flotilla_controller::access::{SealedSecret, user_name_error};
+use flotilla_controller::access::{SealedSecret, User, user_name_error};
 use flotilla_controller::state::Command;
 use flotilla_transport::peer::controllers::{ControllerClient, ControllerError};
 use tokio::time::sleep;
@@ -21,7 +21,11 @@ impl Access {
     /// Creates the user named in the environment once the controllers are reachable, unless the cluster has a super
     /// user. Regular users may already exist if they were created while authentication was disabled.
     pub async fn create_first_user(&self, controllers: &ControllerClient) -> anyhow::Result<()> {
-        if !self.is_enabled || self.has_super_user() {
+        if !self.is_enabled {
+            return Ok(());
+        }
+        if self.has_super_user() {
+            self.warn_of_ignored_variables();
             return Ok(());
         }
         let (Ok(name), Ok(password)) = (env::var(USER_VARIABLE), env::var(PASSWORD_VARIABLE)) else {
@@ -38,6 +42,7 @@ impl Access {
             let made = self.propose_first_user(controllers, &name, &secret).await;
             if self.has_super_user() {
                 info!("the cluster has a super user");
+                self.warn_of_ignored_variables();
                 return Ok(());
             }
             // This also fails until the cluster's upgrade is finished.
@@ -48,6 +53,21 @@ impl Access {
                 warn!(error = last_error, "failed to create first user; retrying");
             }
             sleep(RETRY_DELAY).await;
+        }
+    }
+
+    /// Tells an operator who has lost the password that a restart with a new one does not set it.
+    fn warn_of_ignored_variables(&self) {
+        let (Ok(name), Ok(password)) = (env::var(USER_VARIABLE), env::var(PASSWORD_VARIABLE)) else {
+            return;
+        };
+        let is_in_effect = |user: &User| user.is_super && user.enabled && self.has_password(&name, user, &password);
+        if !self.user(&name).is_some_and(|user| is_in_effect(&user)) {
+            warn!(
+                user = name,
+                "{USER_VARIABLE} and {PASSWORD_VARIABLE} match no super user and were not applied, because the cluster \
+                 already has one; if its password is lost, see \"Reset a lost password\" in docs/security.md"
+            );
         }
     }
 

@@ -10,6 +10,7 @@ pub mod audit;
 pub mod audit_detail;
 mod first_user;
 pub mod permissions;
+mod refusal_log;
 mod rejection_limiter;
 mod secrets;
 mod throttle;
@@ -29,6 +30,7 @@ use flotilla_controller::feed::Feed;
 use flotilla_process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_transport::peer::controllers::ControllerClient;
 use parking_lot::RwLock;
+use refusal_log::RefusalLog;
 pub use secrets::SECRET_FORMAT;
 pub use secrets::{KEY_VARIABLE, SecretError, create_key_file, decryption_error};
 use secrets::{KeyRing, Secret};
@@ -52,6 +54,7 @@ pub struct Access {
     /// Users that have authenticated at this process, by name.
     authenticated: RwLock<HashMap<Arc<str>, CachedUser>>,
     throttle: AuthThrottle,
+    refusals: RefusalLog,
 }
 
 /// A user that has authenticated at this process.
@@ -62,7 +65,7 @@ struct CachedUser {
     user: Arc<User>,
     secret: Arc<Secret>,
     /// Networks that the user has authenticated from. Failures do not lock it out there, because other clients behind
-    /// the same address may be using an old secret.
+    /// the same address may be using an old secret. They are not stored: guessing from there would be unlimited for good.
     networks: HashSet<IpAddr>,
 }
 
@@ -129,6 +132,7 @@ impl Access {
             metadata,
             authenticated: RwLock::default(),
             throttle: AuthThrottle::default(),
+            refusals: RefusalLog::default(),
         })
     }
 
@@ -175,10 +179,10 @@ impl Access {
 
     /// Authenticates a user by token. `now_ms` comes from the cluster clock.
     pub fn verify_token(&self, text: &str, address: IpAddr, now_ms: i64) -> Result<AuthenticatedUser, AccessDenied> {
-        let token = BearerToken::decode(text)?;
+        let token = BearerToken::decode(text).map_err(|error| self.refuse("", address, error.into()))?;
         // Not counted as a failure: the response is the same for every signature, and the client needs a new token.
         if token.expires_ms <= now_ms {
-            return Err(TokenError::Expired.into());
+            return Err(self.refuse(&token.user, address, TokenError::Expired.into()));
         }
         let verify = |secret: &Secret| token.is_signed_with(secret.token_key());
         match self.authenticate(&token.user, address, CredentialKind::Token, verify) {
@@ -188,7 +192,7 @@ impl Access {
         }
     }
 
-    /// Checks the caller's permission for an action against the current rules.
+    /// Checks the caller's permission for an action against the current rules, and logs a denial.
     pub fn authorize(
         &self,
         caller: &AuthenticatedUser,
@@ -198,8 +202,20 @@ impl Access {
         self.authorize_any(caller, &[action], resource)
     }
 
-    /// Checks that the caller is permitted at least one of `actions`. An empty list requires a super user.
+    /// Checks that the caller is permitted at least one of `actions`, and logs a denial. An empty list requires a super
+    /// user.
     pub fn authorize_any(
+        &self,
+        caller: &AuthenticatedUser,
+        actions: &[Action],
+        resource: Resource<'_>,
+    ) -> Result<(), AccessDenied> {
+        let decision = self.preview(caller, actions, resource);
+        decision.map_err(|denied| self.refuse(&caller.name, caller.address, denied))
+    }
+
+    /// Like [`Self::authorize_any`], for a check whose failure refuses no request, and so is not logged.
+    pub fn preview(
         &self,
         caller: &AuthenticatedUser,
         actions: &[Action],
@@ -208,6 +224,23 @@ impl Access {
         let user = self.user(&caller.name);
         let user = user.ok_or_else(|| AccessDenied::UnknownUser(caller.name.clone()))?;
         self.decide(&user, caller, actions, resource).0
+    }
+
+    /// Logs that a client is refused, and returns the reason. The checks of this type call it themselves.
+    #[cold]
+    pub fn refuse(&self, user: &str, address: IpAddr, denied: AccessDenied) -> AccessDenied {
+        // RocketMQ's words for these would not tell an operator the cause.
+        let reason = match &denied {
+            AccessDenied::Unauthenticated => "no credentials".to_owned(),
+            AccessDenied::WrongCredentials => "wrong password or token".to_owned(),
+            AccessDenied::TooManyFailures(_) => "locked out for up to a minute, even with the right password; correct \
+                the client at this address that keeps failing to authenticate"
+                .to_owned(),
+            other => other.to_string(),
+        };
+        self.refusals
+            .record(user, address.to_canonical(), &reason, Instant::now());
+        denied
     }
 
     /// Returns the decision for a hypothetical request and the deciding rule; `None` if no rule was consulted or
@@ -295,6 +328,17 @@ impl Access {
     }
 
     fn authenticate(
+        &self,
+        name: &str,
+        address: IpAddr,
+        proof: CredentialKind,
+        verify: impl Fn(&Secret) -> bool,
+    ) -> Result<(AuthenticatedUser, Arc<Secret>), AccessDenied> {
+        let checked = self.check_credentials(name, address, proof, verify);
+        checked.map_err(|denied| self.refuse(name, address, denied))
+    }
+
+    fn check_credentials(
         &self,
         name: &str,
         address: IpAddr,

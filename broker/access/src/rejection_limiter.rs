@@ -1,4 +1,4 @@
-//! Rate-limits the audit log lines for rejected requests, per minute and per address. Otherwise an unauthorized caller
+//! Rate-limits the log lines for rejected requests, per minute and per address. Otherwise an unauthorized caller
 //! could flood the log and rotate out the records of other users.
 
 use std::collections::HashMap;

@@ -9,6 +9,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use flotilla_api::http::{Outcome, Problem};
 use flotilla_client::credentials::Credentials;
+use flotilla_client::trust::TRUST_ADVICE;
 use flotilla_transport::tls;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
@@ -21,6 +22,8 @@ use ureq::{Agent, RequestBuilder};
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Maximum size of a response body.
 const RESPONSE_BYTES_MAX: u64 = 64 << 20;
+/// Maximum length of the quoted part of a response that is not JSON.
+const QUOTED_CHARS_MAX: usize = 200;
 
 /// A response with an error status or an unreadable body.
 #[derive(Debug, thiserror::Error)]
@@ -141,7 +144,10 @@ impl AdminClient {
         let document = if body.is_empty() {
             Value::Null
         } else {
-            serde_json::from_slice(&body).with_context(|| error("response is not valid JSON"))?
+            serde_json::from_slice(&body).map_err(|cause| match status.is_success() {
+                true => error(&format!("response is not valid JSON: {cause}")),
+                false => error(&describe_text(&String::from_utf8_lossy(&body))),
+            })?
         };
         if status.is_success() {
             return Ok(document);
@@ -156,6 +162,16 @@ impl AdminClient {
         };
         Err(error(&(problem.detail.unwrap_or_default() + outcome)).into())
     }
+}
+
+/// Describes an error response that is not JSON: a node's refusal of plaintext, or the response of a proxy or of another
+/// server.
+fn describe_text(body: &str) -> String {
+    if body.starts_with("This port requires TLS") {
+        return format!("the server requires TLS; {TRUST_ADVICE}, and give the address without http://");
+    }
+    let start: String = body.trim().chars().take(QUOTED_CHARS_MAX).collect();
+    format!("response is not valid JSON: {start:?}")
 }
 
 /// Returns true if the server is unreachable: the connection failed or the request timed out. Any other error shows
@@ -230,6 +246,18 @@ mod tests {
         server.join().unwrap();
         let error = ask();
         assert!(is_unreachable(&error), "{error:#}");
+    }
+
+    #[test]
+    fn error_response_that_is_not_json_is_quoted() {
+        let (address, server) = respond(&["502 Bad Gateway"], "no healthy upstream\n".to_owned());
+        let error = AdminClient::new(&address, None)
+            .unwrap()
+            .get("/v1/cluster")
+            .unwrap_err();
+        server.join().unwrap();
+        let expected = "502 Bad Gateway: response is not valid JSON: \"no healthy upstream\"";
+        assert_eq!(format!("{error:#}"), expected);
     }
 
     #[test]

@@ -7,11 +7,10 @@ use anyhow::{Context, anyhow};
 use clap::Args;
 use flotilla_client::credentials::Credentials;
 use flotilla_client::remoting::RemotingClient;
-use flotilla_client::trust::Trust;
+use flotilla_client::trust::{TRUST_ADVICE, Trust};
 use flotilla_process::dns;
 use flotilla_transport::tls;
 use tokio::time::timeout;
-use tokio_util::either::Either;
 
 /// Timeout for the TCP connection, and again for the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -54,13 +53,11 @@ async fn connect_to(server: &str, trusted: Option<&Path>) -> anyhow::Result<Remo
     let stream = stream.with_context(|| format!("failed to connect to {server}"))?;
     stream.set_nodelay(true)?;
     let client_id = format!("{}@{}", stream.local_addr()?.ip(), std::process::id());
-    let stream = match trusted {
-        None => Either::Right(stream),
-        Some(trusted) => {
-            let handshake = timeout(CONNECT_TIMEOUT, tls::client::connect(stream, server, trusted)).await;
-            let handshake = handshake.context("timed out").and_then(|done| Ok(done?));
-            Either::Left(handshake.with_context(|| format!("TLS handshake with {server} failed"))?)
-        }
+    let Some(trusted) = trusted else {
+        return Ok(RemotingClient::new(stream, client_id, credentials.as_ref()).without_tls(TRUST_ADVICE));
     };
+    let handshake = timeout(CONNECT_TIMEOUT, tls::client::connect(stream, server, trusted)).await;
+    let handshake = handshake.context("timed out").and_then(|done| Ok(done?));
+    let stream = handshake.with_context(|| format!("TLS handshake with {server} failed"))?;
     Ok(RemotingClient::new(stream, client_id, credentials.as_ref()))
 }

@@ -8,10 +8,10 @@ use flotilla_controller::metadata;
 use flotilla_controller::state::limits::{MOVES_IN_FLIGHT_MAX, QUEUES_PER_TOPIC_MAX, REPLICAS_MAX};
 use serde::{Deserialize, Serialize};
 
-use super::load::Loadable;
+use super::load::{Loadable, has_key};
 use super::members::{normalize_advertise, split_entries};
 use super::storage::{BackupSettings, RestoreSettings, StorageSettings, check_tables, normalize_tables};
-use super::{Audit, Auth, ConfigErrors, Console, ControllerPeer, Tls, node_name_fault, parse_duration};
+use super::{Audit, Auth, ConfigErrors, Console, ControllerPeer, Settings, Tls, node_name_fault, parse_duration};
 pub use crate::deprecated::config_controller::*;
 
 /// Maximum value of `policy.groups`.
@@ -268,6 +268,10 @@ impl ControllerSettings {
 }
 
 impl Loadable for ControllerSettings {
+    fn other_owner(key: &str) -> Option<&'static str> {
+        has_key::<Settings>(key).then_some("nodes")
+    }
+
     fn normalize(&mut self) {
         split_entries(&mut self.peers);
         normalize_tables(&mut self.storage, &mut self.restore);
@@ -374,5 +378,25 @@ mod tests {
         ] {
             assert!(errors.contains(part), "{part} missing in:\n{errors}");
         }
+    }
+
+    #[test]
+    fn key_of_the_other_kind_of_process_is_reported_with_its_place() {
+        let overrides = Overrides {
+            set: vec![("policy.replicas".into(), "3".into())],
+        };
+        let of_node = load_text::<Settings>("policy.auto_create_topics = true", &overrides).unwrap_err();
+        let of_controller = read("colour = 1\npolicy.leave_seconds = 0\n[grpc]\naddress = \"h:1\"").unwrap_err();
+        let errors = format!("{of_node}\n{of_controller}\n");
+        for (key, owner) in [
+            ("policy.auto_create_topics", "controllers"),
+            ("--set policy.replicas", "controllers"),
+            ("policy.leave_seconds", "nodes"),
+            ("grpc", "nodes"),
+        ] {
+            let line = format!("{key}: unknown key; it belongs in the configuration of the {owner}\n");
+            assert!(errors.contains(&line), "{errors}");
+        }
+        assert!(errors.contains("colour: unknown key\n"), "{errors}");
     }
 }

@@ -79,19 +79,22 @@ impl ConfigErrors {
     }
 
     /// Compares a file with the tree of defaults to find unknown keys and values of the wrong type.
-    pub(super) fn check_shape(&mut self, text: &str, defaults: &Value) {
+    /// `unknown` describes a dotted key that is not in the tree.
+    pub(super) fn check_shape(&mut self, text: &str, defaults: &Value, unknown: fn(&str) -> String) {
         match text.parse::<toml::Table>() {
-            Ok(table) => self.check_table("", &table, defaults),
+            Ok(table) => self.check_table("", &table, defaults, unknown),
             Err(error) => self.push(error.to_string().trim().replace('\n', " ")),
         }
     }
 
-    fn check_table(&mut self, prefix: &str, table: &toml::Table, defaults: &Value) {
+    fn check_table(&mut self, prefix: &str, table: &toml::Table, defaults: &Value, unknown: fn(&str) -> String) {
         for (key, value) in table {
             let name = dotted_key(prefix, key);
             match (defaults.get(key), value) {
-                (None, _) => self.push(format!("{name}: unknown key")),
-                (Some(default @ Value::Table(_)), Value::Table(table)) => self.check_table(&name, table, default),
+                (None, _) => self.push(unknown(&name)),
+                (Some(default @ Value::Table(_)), Value::Table(table)) => {
+                    self.check_table(&name, table, default, unknown)
+                }
                 (Some(Value::Array(_)), Value::Array(items)) => {
                     if !items.iter().all(Value::is_str) {
                         self.push(format!("{name}: expected a list of strings"));

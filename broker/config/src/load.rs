@@ -43,6 +43,11 @@ pub trait Loadable: Default + Serialize + DeserializeOwned {
     fn missing(&self) -> Option<&'static str> {
         None
     }
+
+    /// Returns the other kind of process, in the plural, if it has this dotted key or table.
+    fn other_owner(_key: &str) -> Option<&'static str> {
+        None
+    }
 }
 
 /// Settings given on the command line. They take precedence over the file and the environment.
@@ -74,7 +79,7 @@ fn read<S: Loadable>(
     if let Some(path) = file {
         match read_text(path) {
             Ok(text) => {
-                faults.check_shape(&text, &defaults);
+                faults.check_shape(&text, &defaults, describe_unknown::<S>);
                 figment = figment.merge(Toml::string(&text));
             }
             Err(error) => faults.push(format!("failed to read the file: {error}")),
@@ -94,7 +99,7 @@ fn read<S: Loadable>(
     for (key, text) in &overrides.set {
         match keys.iter().find(|(known, _)| known == key) {
             Some((_, default)) => figment = figment.merge(TextSetting::new(format!("--set {key}"), key, text, default)),
-            None => faults.push(format!("--set {key}: unknown key")),
+            None => faults.push(format!("--set {}", describe_unknown::<S>(key))),
         }
     }
     match figment.extract::<S>() {
@@ -118,6 +123,21 @@ fn read<S: Loadable>(
         Err(_) => {}
     }
     Err(faults)
+}
+
+fn describe_unknown<S: Loadable>(key: &str) -> String {
+    match S::other_owner(key) {
+        Some(owner) => format!("{key}: unknown key; it belongs in the configuration of the {owner}"),
+        None => format!("{key}: unknown key"),
+    }
+}
+
+/// Returns whether `S` has this dotted key or table.
+pub(super) fn has_key<S: Loadable>(key: &str) -> bool {
+    let defaults = default_tree::<S>();
+    key.split('.')
+        .try_fold(&defaults, |table, name| table.get(name))
+        .is_some()
 }
 
 /// Describes an error in one line, with the key as users write it. Figment's own text has several lines.

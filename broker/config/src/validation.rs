@@ -7,10 +7,10 @@ use flotilla_api::limits::MESSAGE_BYTES_MAX;
 use flotilla_controller::access::Network;
 use tracing::warn;
 
-use super::load::Loadable;
+use super::load::{Loadable, has_key};
 use super::members::{advertise_fault, normalize_advertise, optional_address_fault, split_entries};
 use super::storage::{check_tables, normalize_tables};
-use super::{ConfigErrors, Policy, Ports, Settings, address_fault, node_name_fault};
+use super::{ConfigErrors, ControllerSettings, Policy, Ports, Settings, address_fault, node_name_fault};
 
 impl ConfigErrors {
     /// Validates the settings that nodes and controllers share.
@@ -41,6 +41,10 @@ const LOG_FILE_BYTES_MIN: u64 = 16 << 20;
 const MESSAGE_BYTES_TOLERATED: usize = 15 << 20;
 
 impl Loadable for Settings {
+    fn other_owner(key: &str) -> Option<&'static str> {
+        has_key::<ControllerSettings>(key).then_some("controllers")
+    }
+
     fn normalize(&mut self) {
         split_entries(&mut self.controllers);
         split_entries(&mut self.zones);

@@ -132,7 +132,8 @@ fn authenticate(broker: &Broker, headers: &HeaderMap, address: IpAddr) -> Result
     if let Some(token) = authorization(headers, "bearer") {
         return Ok(broker.access.verify_token(token, address, broker.clock.now_ms())?);
     }
-    let (user, password) = basic_credentials(headers).ok_or_else(|| Problem::from(AccessDenied::Unauthenticated))?;
+    let missing = || broker.access.refuse("", address, AccessDenied::Unauthenticated);
+    let (user, password) = basic_credentials(headers).ok_or_else(missing)?;
     Ok(broker.access.verify_password(&user, &password, address)?)
 }
 
@@ -195,6 +196,17 @@ impl Principal {
             return Ok(());
         };
         needs(&mut |actions, resource| access.authorize_any(caller, actions, resource))
+    }
+
+    /// Like [`Self::authorize`], for a page that only shows what the caller may do. A denial is not logged.
+    pub fn preview(
+        &self,
+        needs: impl FnOnce(&mut PermissionCheck<'_>) -> Result<(), AccessDenied>,
+    ) -> Result<(), AccessDenied> {
+        let Some((access, caller)) = &self.0 else {
+            return Ok(());
+        };
+        needs(&mut |actions, resource| access.preview(caller, actions, resource))
     }
 
     pub fn check(

@@ -8,6 +8,7 @@ use flotilla_cluster_view::quorums::{self, LostQuorum};
 use flotilla_controller::health;
 use flotilla_tasks::cluster_health;
 
+use super::certificates;
 use super::controllers;
 use super::local_metadata::epoch;
 use super::nodes;
@@ -25,8 +26,11 @@ pub async fn cluster(broker: &Arc<Broker>) -> ReadResult<Cluster> {
     });
     let mut problems: Vec<String> = quorums::all_lost(broker).iter().map(LostQuorum::message).collect();
     problems.extend(controllers::problem(&controllers));
+    let ending = certificates::ending(broker, &controllers);
+    problems.extend(certificates::problem(&ending));
     let warnings = cluster_health::warnings(broker).into_iter().map(describe_warning);
     let mut warnings: Vec<Warning> = warnings.collect();
+    warnings.extend(ending.into_iter().map(certificates::warning));
     warnings.extend(controllers::policy_warning(broker, &controllers));
     warnings.extend(controllers::outdated_warning(&controllers));
     let controllers = controllers::describe(broker, controllers);

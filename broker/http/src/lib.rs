@@ -11,6 +11,7 @@
 pub mod admission;
 pub mod audit;
 pub mod backups;
+mod certificates;
 pub mod cluster;
 pub mod consumer_groups;
 mod controllers;

@@ -72,6 +72,7 @@ impl Task<Broker> for NodeAdvertiser {
 
     async fn round(&mut self, broker: &Arc<Broker>) -> Outcome {
         self.info.failing_tasks = broker.metrics.tasks.failing();
+        self.info.ending_certificates = broker.metrics.ending_certificates();
         self.info.withdrawn = self.withdrawn.borrow_and_update().is_some();
         self.info.leaving = *self.leaving.borrow_and_update();
         self.refresh().await;

@@ -5,9 +5,12 @@
 //! `/metrics` is scraped; see `broker/http/src/metrics.rs`. Label cardinality is bounded: request codes, purposes and
 //! outcomes are closed sets, and consumer lag has its own limit.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_controller::protocol::EndingCertificate;
+use parking_lot::Mutex;
 use prometheus::{
     Gauge, Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry,
     exponential_buckets,
@@ -129,6 +132,7 @@ pub struct Metrics {
     /// The rounds and failures of background tasks.
     pub tasks: Arc<TaskHealth>,
     certificate_expiry: IntGaugeVec,
+    ending_certificates: Mutex<BTreeMap<&'static str, EndingCertificate>>,
 }
 
 impl Metrics {
@@ -364,9 +368,10 @@ impl Metrics {
             ),
             certificate_expiry: gauges(
                 "flotilla_certificate_end_timestamp_seconds",
-                "expiry time of the client-facing, peer or peer CA certificate, in seconds since the Unix epoch",
+                "earliest expiry in the client-facing or the peer certificate chain, or expiry of the CA that issued the latter, in seconds since the Unix epoch",
                 "of",
             ),
+            ending_certificates: Mutex::default(),
             registry,
         };
         // Export the series from the start, so that zero is distinguishable from absent.
@@ -434,6 +439,21 @@ impl Metrics {
     /// `authority`.
     pub fn set_certificate_expiry(&self, usage: &str, end: i64) {
         self.certificate_expiry.with_label_values(&[usage]).set(end);
+    }
+
+    /// Records whether the certificate of a usage is near or past its end. Returns true if that is a change.
+    pub fn set_ending_certificate(&self, usage: &'static str, ending: Option<&EndingCertificate>) -> bool {
+        let mut known = self.ending_certificates.lock();
+        let previous = match ending {
+            Some(ending) => known.insert(usage, ending.clone()),
+            None => known.remove(usage),
+        };
+        previous.as_ref() != ending
+    }
+
+    /// Returns the certificates that have expired or soon will.
+    pub fn ending_certificates(&self) -> Vec<EndingCertificate> {
+        self.ending_certificates.lock().values().cloned().collect()
     }
 
     /// Returns the counter of message bytes that queue moves sent to other Raft groups.

@@ -212,7 +212,7 @@ impl ControllerProcess {
             feed.clone(),
             others.clone(),
             objections.clone(),
-            metrics.tasks.clone(),
+            metrics.clone(),
         ));
         let mut tasks = TaskGroup::new(&metrics);
         tasks.spawn(serve_peers(

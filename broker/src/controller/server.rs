@@ -20,7 +20,7 @@ use flotilla_controller::timeline::Revision;
 use flotilla_controller::upgrade::{UpgradeStatus, expected};
 use flotilla_http::doctor::Reporter;
 use flotilla_process::fail_point;
-use flotilla_process::task_health::TaskHealth;
+use flotilla_process::metrics::Metrics;
 use flotilla_process::volume::Volume;
 use flotilla_raft_store::error::{ProposeError, ReadError};
 use flotilla_raft_store::group::GroupStatus;
@@ -67,7 +67,7 @@ pub struct ControllerServer {
     feed: Arc<Feed>,
     others: Arc<ControllerClient>,
     objections: Arc<Objections>,
-    tasks: Arc<TaskHealth>,
+    metrics: Arc<Metrics>,
     gate: OnceLock<Arc<ChangeGate>>,
     bootstrap: OnceLock<BootstrapRecord>,
     /// The replica and its Raft id.
@@ -89,7 +89,7 @@ impl ControllerServer {
         feed: Arc<Feed>,
         others: Arc<ControllerClient>,
         objections: Arc<Objections>,
-        tasks: Arc<TaskHealth>,
+        metrics: Arc<Metrics>,
     ) -> Self {
         let bootstrap = OnceLock::new();
         if let Some(known) = volume.bootstrap() {
@@ -105,7 +105,7 @@ impl ControllerServer {
             feed,
             others,
             objections,
-            tasks,
+            metrics,
             gate: OnceLock::new(),
             bootstrap,
             group: OnceLock::new(),
@@ -238,7 +238,8 @@ impl ControllerServer {
             feature_version: cluster.feature_version,
             upgraded: self.upgrade.get().and_then(|upgrade| upgrade.upgraded()),
             blocked: self.objections.current(),
-            failing_tasks: self.tasks.failing(),
+            failing_tasks: self.metrics.tasks.failing(),
+            ending_certificates: self.metrics.ending_certificates(),
             is_empty: self.feed.read(|metadata| metadata.groups.is_empty()),
             stopping: self.stopping.load(Ordering::Relaxed),
             configured: self.feed.read(|metadata| expected(metadata, self.book.configured())),

@@ -5,6 +5,7 @@
 mod calls;
 mod changes;
 mod client_ids;
+mod logs;
 mod rules;
 mod tools;
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use flotilla_e2e::admin::send;
 use flotilla_e2e::cluster::{Cluster, Shape};
-use flotilla_e2e::command::{fails, succeeds};
+use flotilla_e2e::command::{fails, succeeds, succeeds_with_progress};
 use flotilla_e2e::process::{self, Node};
 use flotilla_e2e::wait;
 use serde_json::json;
@@ -236,5 +236,122 @@ fn a_leader_is_elected_after_a_renewal_without_client_auth() -> Result<()> {
     shell(&directory, error.split('`').nth(1).context("no command")?)?;
     cluster.launch_all()?;
     send(&cluster.http(leader), "t", json!({ "body": "y" }));
+    Ok(())
+}
+
+/// Reported for RocketMQ as apache/rocketmq#7179.
+#[test]
+fn commands_say_when_they_disagree_with_the_server_about_tls() -> Result<()> {
+    let mut cluster = Shape::of(1).start()?;
+    let directory = follow_guide(&cluster)?;
+    let trust = format!(" --trust {}", directory.join("ca.crt").display());
+    for (mode, option, advice) in [
+        ("enforcing", "", ["requires TLS", "pass --trust FILE"]),
+        ("disabled", trust.as_str(), ["TLS disabled", "without --trust"]),
+    ] {
+        let node = &mut cluster.nodes_mut()[0];
+        node.kill()?;
+        node.set_environment([("FLOTILLA_TLS_MODE", mode.to_owned())]);
+        node.launch()?;
+        let ports = node.ports;
+        for command in [
+            format!("topic list --http 127.0.0.1:{}{option}", ports.http),
+            format!(
+                "produce --server 127.0.0.1:{} --topic t --body x{option}",
+                ports.remoting
+            ),
+        ] {
+            wait::until(&format!("advice from `{command}`"), NOTICED_WITHIN, || {
+                let output = Command::new(process::program()?).args(command.split(' ')).output()?;
+                let error = String::from_utf8_lossy(&output.stderr);
+                ensure!(advice.iter().all(|part| error.contains(part)), "{error}");
+                Ok(Some(()))
+            })?;
+        }
+    }
+    Ok(())
+}
+
+/// Reported for etcd as etcd-io/etcd#15740, and for Redpanda as redpanda-data/redpanda#16840.
+#[test]
+fn health_fails_from_the_expiry_of_an_intermediate_peer_certificate_until_its_renewal() -> Result<()> {
+    let mut cluster = Shape::of(1).controllers(1).start()?;
+    let directory = follow_guide(&cluster)?;
+    // Of the `openssl` commands only `ca` sets an end to the second.
+    let issue = |lifetime: &str| {
+        format!(
+            "openssl ca -batch -notext -config ca.conf -in middle.csr -out middle.crt -startdate 200101000000Z \
+               -enddate $(date -u -d '{lifetime}' +%y%m%d%H%M%SZ)
+             cat leaf.crt middle.crt >new.crt; mv new.crt peer.crt"
+        )
+    };
+    let config = "[ca]\ndefault_ca=own\n[own]\ndatabase=index\nserial=serial\nnew_certs_dir=.\ncertificate=ca.crt\n\
+        private_key=ca.key\ndefault_md=sha256\nunique_subject=no\npolicy=names\nx509_extensions=authority\n\
+        [names]\ncommonName=supplied\n[authority]\nbasicConstraints=critical,CA:TRUE\n";
+    fs::write(directory.join("ca.conf"), config)?;
+    shell(
+        &directory,
+        &format!(
+            "touch index; echo 01 >serial
+             openssl req -x509 {P256} -subj /CN=middle -keyout middle.key -out middle.crt
+             openssl req -new -key middle.key -subj /CN=middle -out middle.csr
+             openssl req -x509 -key v1.key -subj /CN=n -CA middle.crt -CAkey middle.key -out leaf.crt \
+               -addext basicConstraints=CA:FALSE
+             {}",
+            issue("1 day")
+        ),
+    )?;
+    let file = |name: &str| directory.join(name).display().to_string();
+    let environment = [
+        ("FLOTILLA_TLS_PEERS", "enforcing".to_owned()),
+        ("FLOTILLA_TLS_PEER_CERTIFICATE", file("peer.crt")),
+        ("FLOTILLA_TLS_PEER_KEY", file("v1.key")),
+        ("FLOTILLA_TLS_PEER_AUTHORITY", file("ca.crt")),
+    ];
+    cluster.kill_everything()?;
+    cluster.controllers_mut()[0].set_environment(environment.clone());
+    cluster.nodes_mut()[0].set_environment(environment);
+    cluster.launch_all()?;
+    let http = cluster.http(0);
+    let health = format!("cluster health --http 127.0.0.1:{}", cluster.nodes()[0].ports.http);
+    let named = "the certificate \"middle\" in `tls.peer_certificate`";
+    for process in ["n1", "c1"] {
+        http.await_warning(
+            "certificate_ends",
+            &format!("On {process}, {named} expires at"),
+            NOTICED_WITHIN,
+        )?;
+    }
+    succeeds_with_progress(&format!("{health} --wait 2m"), "");
+    fails(&format!("{health} --strict"), 1, &[named]);
+
+    // A process loads no certificate that has expired already, so after a stall the node gets another.
+    wait::until("the node's certificate expires", NOTICED_WITHIN, || {
+        shell(&directory, &issue("8 seconds"))?;
+        std::thread::sleep(Duration::from_secs(15));
+        Ok(cluster.nodes()[0].logged()?.contains("nor start again").then_some(()))
+    })?;
+    http.await_warning(
+        "certificate_ends",
+        &format!("On n1, {named} expired at"),
+        NOTICED_WITHIN,
+    )?;
+    fails(&health, 1, &["n1 can neither reconnect nor start again"]);
+    let node = &mut cluster.nodes_mut()[0];
+    node.kill()?;
+    let error = try_launch(node).err().context("it started")?.to_string();
+    ensure!(
+        error.contains("intermediate CA \"middle\": the certificate expired"),
+        "{error}"
+    );
+
+    shell(&directory, &issue("1 year"))?;
+    cluster.launch_all()?;
+    wait::until("the warnings end", NOTICED_WITHIN, || {
+        let shown = cluster.http(0).get_ok("/v1/cluster")?;
+        ensure!(!shown.to_string().contains("certificate"), "{shown}");
+        Ok(Some(()))
+    })?;
+    succeeds_with_progress(&format!("{health} --wait 2m"), "");
     Ok(())
 }

@@ -7,7 +7,7 @@
 //! * Without alternative names, a certificate that a trusted one signed directly is valid for its common name, and one
 //!   that is itself trusted is valid for any name.
 
-use std::io;
+use std::io::{self, ErrorKind};
 use std::sync::Arc;
 
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -22,7 +22,7 @@ use tokio_rustls::rustls::{
 };
 
 use super::provider;
-use super::x509::Certificate;
+use super::x509::{Certificate, utc};
 
 /// Whether a server's certificate must be valid for the name that the client dialled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,12 +47,35 @@ pub fn client_config(trusted: Vec<CertificateDer<'static>>, names: Names) -> io:
     Ok(Arc::new(config.with_no_client_auth()))
 }
 
-/// Removes the wrapping that rustls puts around the verifier's explanation.
+/// Removes the wrapping that rustls puts around the verifier's explanation, and explains a server without TLS.
 pub fn handshake_error(error: io::Error) -> io::Error {
-    match error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) {
-        Some(Error::Other(OtherError(reason))) => io::Error::new(error.kind(), reason.to_string()),
-        _ => error,
+    let is_unanswered = match error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) {
+        Some(Error::Other(OtherError(reason))) => return io::Error::new(error.kind(), reason.to_string()),
+        Some(other) => matches!(other, Error::InvalidMessage(_)),
+        None => matches!(error.kind(), ErrorKind::ConnectionReset | ErrorKind::UnexpectedEof),
+    };
+    if !is_unanswered {
+        return error;
     }
+    let advice = "if it has TLS disabled, connect without --trust";
+    let message = format!("the server did not answer the TLS handshake ({error}); {advice}");
+    io::Error::new(error.kind(), message)
+}
+
+/// Describes a chain that is rejected because of the time. rustls does not say which certificate it means, and prints
+/// Unix times.
+pub fn chain_validity_fault(error: &Error) -> Option<String> {
+    let (fault, at) = match error {
+        Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. }) => ("expired at", not_after),
+        Error::InvalidCertificate(CertificateError::NotValidYetContext { not_before, .. }) => {
+            ("is not valid before", not_before)
+        }
+        _ => return None,
+    };
+    let at = utc(at.as_secs().try_into().unwrap_or(i64::MAX));
+    Some(format!(
+        "a certificate of its chain {fault} {at}; replace that certificate, or correct this machine's clock"
+    ))
 }
 
 #[derive(Debug)]
@@ -149,7 +172,7 @@ fn chain_error(certificate: &Certificate, error: Error) -> Error {
         Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
             rejected("it is not in the --trust file, and no certificate there signed it; add it or its CA to that file")
         }
-        other => other,
+        other => chain_validity_fault(&other).map_or(other, |fault| rejected(&fault)),
     }
 }
 

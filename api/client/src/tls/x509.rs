@@ -132,7 +132,17 @@ impl Certificate {
     /// Returns true if `authority` signed this certificate. An authority with name constraints never counts, because
     /// this function does not check them.
     pub fn is_signed_by(&self, authority: &Self, algorithms: &[&dyn SignatureVerificationAlgorithm]) -> bool {
-        if authority.subject != self.issuer || authority.has_name_constraints {
+        !authority.has_name_constraints && self.has_signature_of(authority, algorithms)
+    }
+
+    /// Returns true if this certificate gives the subject of `authority` as its issuer.
+    pub fn names_as_issuer(&self, authority: &Self) -> bool {
+        authority.subject == self.issuer
+    }
+
+    /// Like [`Self::is_signed_by`], but ignores name constraints. It finds an issuer, and is no ground for trust.
+    pub fn has_signature_of(&self, authority: &Self, algorithms: &[&dyn SignatureVerificationAlgorithm]) -> bool {
+        if !self.names_as_issuer(authority) {
             return false;
         }
         let key = yasna::parse_ber(&authority.public_key_info, |info| {
@@ -187,7 +197,8 @@ fn read_time(time: BERReader<'_, '_>) -> ASN1Result<i64> {
     }
 }
 
-fn utc(seconds: i64) -> String {
+/// Formats seconds since the Unix epoch.
+pub fn utc(seconds: i64) -> String {
     match OffsetDateTime::from_unix_timestamp(seconds) {
         Ok(at) => format!(
             "{} {:02}:{:02}:{:02} UTC",

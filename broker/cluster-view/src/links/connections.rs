@@ -143,7 +143,7 @@ impl Connections {
         stream.set_nodelay(true)?;
         let (client_id, credentials) = ("flotilla@link".to_owned(), self.credentials.as_ref());
         let Some(tls) = &self.tls else {
-            return Ok(RemotingClient::new(stream, client_id, credentials));
+            return Ok(RemotingClient::new(stream, client_id, credentials).without_tls("create the link with --tls"));
         };
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned()).map_err(io::Error::other)?;

@@ -51,7 +51,7 @@ impl FormAction for DeleteTopic {
         let name = self.topic.trim();
         topics::one(broker, name).map_err(Problem::refused)?;
         // Show message counts and consumers only to users who may read them.
-        let can_get = |resource| principal.authorize(|may| may(&[access::Action::Get], resource)).is_ok();
+        let can_get = |resource| principal.preview(|may| may(&[access::Action::Get], resource)).is_ok();
         let messages = match can_get(Resource::Topic(name)) {
             true => {
                 let queues = topics::queues(broker, name)

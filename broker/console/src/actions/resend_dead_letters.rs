@@ -76,7 +76,7 @@ impl FormAction for ResendDeadLetters {
             *by_topic.entry(dead_letters::original_topic(letter)).or_default() += 1;
         }
         let only_group = self.request()?.only_group;
-        let effect = |topic: &str| match principal.authorize(|may| permissions::publish(topic, may)) {
+        let effect = |topic: &str| match principal.preview(|may| permissions::publish(topic, may)) {
             _ if only_group => html! { "delivered to this consumer group only" },
             Ok(()) => html! { "delivered to every consumer group of the topic" },
             Err(denied) => html! { "cannot be sent: " (text(&denied.to_string())) },

@@ -108,7 +108,7 @@ fn authorize(broker: &Broker, request: &EndTransaction<'_>, origin: &Origin, top
             let (allowed, _) = broker
                 .access
                 .explain(user, address, Action::Pub, Resource::Topic(topic));
-            Ok(allowed?)
+            Ok(allowed.map_err(|denied| broker.access.refuse(user, address, denied))?)
         }
         None => Ok(()),
     }

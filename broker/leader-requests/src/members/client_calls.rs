@@ -194,7 +194,7 @@ fn is_authorized(access: &Access, connection: &Connection, request: &RemotingCom
             is_super: false,
             address: connection.peer.ip(),
         };
-        access.authorize(&caller, Action::Pub, Resource::Topic(topic)).is_ok()
+        access.preview(&caller, &[Action::Pub], Resource::Topic(topic)).is_ok()
     })
 }
 

@@ -79,7 +79,7 @@ impl CallContext {
         let address = self.caller.address.ip();
         let admitted = || {
             if user.is_empty() {
-                return Err(AccessDenied::Unauthenticated);
+                return Err(access.refuse("", address, AccessDenied::Unauthenticated));
             }
             let caller = access.verify_signature(user, &[signed.as_bytes()], signature, address)?;
             request.check(&mut |actions, resource| access.authorize_any(&caller, actions, resource))?;

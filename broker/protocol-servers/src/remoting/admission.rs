@@ -184,7 +184,7 @@ fn authenticate(
 ) -> Result<AuthenticatedUser, Failure> {
     let user = user
         .filter(|user| !user.is_empty())
-        .ok_or(AccessDenied::Unauthenticated)?;
+        .ok_or_else(|| access.refuse("", client.ip(), AccessDenied::Unauthenticated))?;
     // The decoder needs some spare bytes. Input that is too long or not Base64 counts as an invalid signature.
     let mut decoded = [0; signature::SIGNATURE_BYTES + 4];
     let length = BASE64
@@ -215,12 +215,12 @@ async fn check_redeliver(
 fn check_readable(access: &Access, caller: &AuthenticatedUser, actions: &[Action], body: &[u8]) -> Result<(), Failure> {
     for message in wire::records(body) {
         let message = message.map_err(|error| Failure::corrupt(&error))?;
-        let may_read = |name| access.authorize_any(caller, permissions::to_read(name, actions), Resource::Topic(name));
+        let may_read = |name| access.preview(caller, permissions::to_read(name, actions), Resource::Topic(name));
         // The consumer of an LMQ must be able to send its message back.
         let lmqs =
             properties::get(message.properties, properties::LITE_TOPIC).filter(|_| message.topic == light::LMQ_TOPIC);
         if !light::listed(lmqs.unwrap_or_default()).any(|name| may_read(name).is_ok()) {
-            may_read(message.topic)?;
+            may_read(message.topic).map_err(|denied| access.refuse(&caller.name, caller.address, denied))?;
         }
     }
     Ok(())

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use flotilla_api::route::RouteRoles;
 use flotilla_controller::features::BinaryVersion;
+use flotilla_controller::protocol::EndingCertificate;
 use flotilla_raft_store::identity::GroupIdentity;
 use flotilla_raft_store::transport::Purpose;
 use parking_lot::RwLock;
@@ -102,6 +103,9 @@ pub struct NodeInfo {
     /// The latest errors of its background tasks that keep failing.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub failing_tasks: BTreeMap<String, String>,
+    /// Its certificates that have expired or soon will.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ending_certificates: Vec<EndingCertificate>,
 }
 
 /// The progress of a Raft group's download from a backup.

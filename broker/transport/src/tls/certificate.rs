@@ -24,6 +24,7 @@ use tokio_rustls::rustls::server::{ClientHello, ResolvesServerCert};
 use tokio_rustls::rustls::sign::CertifiedKey;
 use tracing::{info, warn};
 
+use super::expiry::{Expiry, ExpiryWatch};
 use super::key_pair::KeyPair;
 
 /// Interval between checks of the files for changes.
@@ -37,7 +38,7 @@ pub struct ServerCertificate {
     certificate: PathBuf,
     key: PathBuf,
     current: RwLock<KeyPair>,
-    metrics: Arc<Metrics>,
+    expiry: ExpiryWatch,
 }
 
 impl ServerCertificate {
@@ -53,12 +54,13 @@ impl ServerCertificate {
             }
         };
         let current = KeyPair::read(&certificate, &key)?;
-        report(&certificate, &current.certificate, &metrics);
+        let expiry = ExpiryWatch::new(metrics);
+        report(&certificate, &current, &expiry);
         Ok(Self {
             certificate,
             key,
             current: RwLock::new(current),
-            metrics,
+            expiry,
         })
     }
 
@@ -77,6 +79,7 @@ impl ServerCertificate {
 
     /// Loads the files if they have changed. A certificate that clients accept is never replaced by one that they reject.
     pub(super) fn reload(&self) -> io::Result<()> {
+        self.expiry.check();
         let found = KeyPair::read(&self.certificate, &self.key)?;
         if found.certified.cert == self.current.read().certified.cert {
             return Ok(());
@@ -86,7 +89,7 @@ impl ServerCertificate {
             return Err(invalid_file(&self.certificate, reason));
         }
         info!(certificate = %self.certificate.display(), "reloaded client TLS certificate");
-        report(&self.certificate, &found.certificate, &self.metrics);
+        report(&self.certificate, &found, &self.expiry);
         *self.current.write() = found;
         Ok(())
     }
@@ -101,9 +104,9 @@ fn fault(certificate: &Certificate) -> Option<String> {
 }
 
 /// Exports the expiry of a newly loaded certificate, and warns if it has a fault.
-fn report(path: &Path, certificate: &Certificate, metrics: &Metrics) {
-    metrics.set_certificate_expiry("clients", certificate.end);
-    if let Some(reason) = fault(certificate) {
+fn report(path: &Path, loaded: &KeyPair, expiry: &ExpiryWatch) {
+    expiry.set("clients", Expiry::of_chain(loaded, "tls.certificate", &[]).0);
+    if let Some(reason) = fault(&loaded.certificate) {
         warn!(certificate = %path.display(), reason, "clients that verify the TLS certificate will reject it");
     }
 }

@@ -10,6 +10,7 @@
 pub(crate) mod authority_for_test;
 mod certificate;
 pub mod client;
+mod expiry;
 mod halves;
 mod key_pair;
 pub mod peers;

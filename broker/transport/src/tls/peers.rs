@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 
 use flotilla_client::tls::files::{invalid_file, read_certificates};
 use flotilla_client::tls::provider;
+use flotilla_client::tls::verifier::chain_validity_fault;
 use flotilla_client::tls::x509::Certificate;
 use flotilla_config::{Tls, TlsMode};
 use flotilla_process::clock::wall_ms;
@@ -39,13 +40,15 @@ use tokio_rustls::rustls::sign::SingleCertAndKey;
 use tokio_rustls::rustls::time_provider::TimeProvider;
 use tokio_rustls::rustls::version::TLS13;
 use tokio_rustls::rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, ServerConfig, SignatureScheme,
+    AlertDescription, CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, ServerConfig,
+    SignatureScheme,
 };
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 use tokio_util::either::Either;
 use tracing::{info, warn};
 
 use super::certificate::Reloader;
+use super::expiry::{Expiry, ExpiryWatch, parse_all};
 use super::halves::TlsHalf;
 use super::key_pair::KeyPair;
 use super::{HANDSHAKE, refuse};
@@ -79,6 +82,7 @@ pub struct PeerTls {
     /// `None` while TLS is disabled.
     current: RwLock<Option<Arc<PeerIdentity>>>,
     warned: Mutex<HashMap<String, Instant>>,
+    expiry: ExpiryWatch,
     /// The metrics of this process.
     pub metrics: Arc<Metrics>,
 }
@@ -94,8 +98,6 @@ struct CertificateFiles {
 struct PeerIdentity {
     own: Arc<KeyPair>,
     authority: Vec<CertificateDer<'static>>,
-    /// With several authorities, as during a rotation, the latest expiry.
-    authority_end: i64,
     clock: Arc<NotBefore>,
     /// Why peers with the same authority would reject this process.
     fault: Option<CertificateFault>,
@@ -123,9 +125,14 @@ impl std::fmt::Debug for PeerIdentity {
 }
 
 impl PeerIdentity {
-    fn report_expiry(&self, metrics: &Metrics) {
-        metrics.set_certificate_expiry("peers", self.own.certificate.end);
-        metrics.set_certificate_expiry("authority", self.authority_end);
+    fn report_expiry(&self, watch: &ExpiryWatch, mode: TlsMode) {
+        let (mut chain, authority) = Expiry::of_chain(&self.own, "tls.peer_certificate", &self.authority);
+        // A permissive process falls back to plaintext. An authority is never required to be valid: rustls ignores its dates.
+        chain.is_required = mode == TlsMode::Enforcing;
+        watch.set("peers", chain);
+        if let Some(authority) = authority {
+            watch.set("authority", authority);
+        }
     }
 }
 
@@ -137,11 +144,9 @@ impl CertificateFiles {
     /// Reads only the authority.
     fn with_authority(&self, own: Arc<KeyPair>) -> io::Result<PeerIdentity> {
         let authority = read_certificates(&self.authority)?;
-        let mut authority_end: i64 = 0;
         let mut roots = RootCertStore::empty();
         for one in &authority {
-            let parsed = Certificate::parse(one).map_err(|error| invalid_file(&self.authority, error))?;
-            authority_end = authority_end.max(parsed.end);
+            Certificate::parse(one).map_err(|error| invalid_file(&self.authority, error))?;
             roots
                 .add(one.clone())
                 .map_err(|error| invalid_file(&self.authority, error))?;
@@ -171,7 +176,6 @@ impl CertificateFiles {
         Ok(PeerIdentity {
             own,
             authority,
-            authority_end,
             clock,
             fault,
             acceptor: Arc::new(server).into(),
@@ -195,11 +199,17 @@ impl CertificateFiles {
             (_, Err(error)) => ("clientAuth", error),
             _ => return None,
         };
-        if let Some(fault) = own
-            .certificate
-            .validity_fault(now.as_secs().try_into().unwrap_or(i64::MAX))
-        {
+        let now = now.as_secs().try_into().unwrap_or(i64::MAX);
+        if let Some(fault) = own.certificate.validity_fault(now) {
             return Some(CertificateFault::Invalid(fault));
+        }
+        if chain_validity_fault(&error).is_some() {
+            for issuer in parse_all(intermediates) {
+                if let Some(fault) = issuer.validity_fault(now) {
+                    let name = issuer.common_name;
+                    return Some(CertificateFault::Invalid(format!("intermediate CA {name:?}: {fault}")));
+                }
+            }
         }
         let authority = self.authority.display();
         let cause = match error {
@@ -325,8 +335,8 @@ impl PeerTls {
             TlsMode::Disabled => None,
             TlsMode::Permissive | TlsMode::Enforcing => Some(Arc::new(files.read()?)),
         };
+        let expiry = ExpiryWatch::new(metrics.clone());
         if let Some(identity) = &current {
-            identity.report_expiry(&metrics);
             match &identity.fault {
                 Some(reason @ CertificateFault::Invalid(_)) if settings.peers == TlsMode::Enforcing => {
                     return Err(invalid_file(&files.certificate, reason));
@@ -337,12 +347,14 @@ impl PeerTls {
                 }
                 None => {}
             }
+            identity.report_expiry(&expiry, settings.peers);
         }
         Ok(Arc::new(Self {
             mode: settings.peers,
             files,
             current: RwLock::new(current),
             warned: Mutex::default(),
+            expiry,
             metrics,
         }))
     }
@@ -367,6 +379,7 @@ impl PeerTls {
         let Some(known) = self.identity() else {
             return Ok(());
         };
+        self.expiry.check();
         let outcome = self.reload_all(&known);
         // Peers may already present certificates of a new authority.
         if outcome.is_err()
@@ -378,7 +391,7 @@ impl PeerTls {
                 .clock
                 .0
                 .fetch_max(known.clock.0.load(Ordering::Relaxed), Ordering::Relaxed);
-            mixed.report_expiry(&self.metrics);
+            mixed.report_expiry(&self.expiry, self.mode);
             info!(authority = %self.files.authority.display(), "reloaded peer TLS authority");
             *self.current.write() = Some(Arc::new(mixed));
         }
@@ -409,7 +422,7 @@ impl PeerTls {
             }
             return Err(invalid_file(&self.files.certificate, reason));
         }
-        read.report_expiry(&self.metrics);
+        read.report_expiry(&self.expiry, self.mode);
         info!(certificate = %self.files.certificate.display(), "reloaded peer TLS certificate");
         *self.current.write() = Some(Arc::new(read));
         Ok(())
@@ -528,11 +541,23 @@ fn rustls(error: &io::Error) -> Option<&Error> {
 
 /// Describes a TLS error in terms that an operator can act on.
 fn describe_error(error: &io::Error) -> String {
+    if let Some(fault) = rustls(error).and_then(chain_validity_fault) {
+        return format!("rejected the peer's certificate: {fault}");
+    }
     match rustls(error) {
+        Some(Error::AlertReceived(AlertDescription::CertificateExpired)) => {
+            "peer rejected this process's certificate chain as expired or not yet valid".to_owned()
+        }
+        Some(Error::AlertReceived(AlertDescription::UnknownCA)) => {
+            "no authority in the peer's `tls.peer_authority` signed this process's certificate".to_owned()
+        }
+        Some(Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature)) => {
+            "no authority in `tls.peer_authority` signed the peer's certificate".to_owned()
+        }
         Some(Error::AlertReceived(alert)) => format!("peer rejected this process's certificate ({alert:?})"),
         Some(Error::NoCertificatesPresented) => "peer presented no certificate".to_owned(),
         Some(Error::InvalidCertificate(why)) => {
-            format!("peer certificate failed verification against the cluster's authority ({why:?})")
+            format!("peer certificate failed verification against the cluster's authority ({why})")
         }
         _ => error.to_string(),
     }
@@ -549,5 +574,19 @@ pub fn split(stream: PeerStream) -> (ReadHalf, WriteHalf) {
             let (read, write) = plain.into_split();
             (Either::Right(read), Either::Right(write))
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn expired_peer_is_described_with_a_date() {
+        let at = |seconds| UnixTime::since_unix_epoch(Duration::from_secs(seconds));
+        let (time, not_after) = (at(90_000), at(86_400));
+        let error = Error::from(CertificateError::ExpiredContext { time, not_after });
+        let text = describe_error(&io::Error::other(error));
+        assert!(text.contains("expired at 1970-01-02 00:00:00 UTC;"), "{text}");
     }
 }
