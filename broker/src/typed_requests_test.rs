@@ -24,6 +24,7 @@ const EXEMPT: &[&str] = &[
     "request-handlers/src/reply.rs",
     "request-handlers/src/reset_offset.rs",
     "leader-requests/src/members/membership.rs",
+    "leader-requests/src/members/shared_ids.rs",
     "tasks/src/stuck_resets.rs",
     "tasks/src/waiting/checks.rs",
 ];

@@ -132,6 +132,8 @@ pub enum Feature {
     DeferredOffsets,
     /// The calls with which processes report their settings and disks for the production checks.
     Reports,
+    /// The calls that redirect the pulls of a node's clients, and that find processes with the same client id.
+    PullingClients,
 }
 
 impl Feature {
@@ -190,7 +192,8 @@ impl Feature {
             | Self::FailoverRoutes
             | Self::FailingConsumers
             | Self::DeferredOffsets
-            | Self::Reports => 5,
+            | Self::Reports
+            | Self::PullingClients => 5,
         }
     }
 }
@@ -342,6 +345,8 @@ pub const SINCE: &[(&str, &str, Feature)] = &[
     (CALLS, "46", Feature::DeliveryLimits),
     (CALLS, "47", Feature::PullOffsets),
     (CALLS, "48", Feature::Reports),
+    (CALLS, "49", Feature::PullingClients),
+    (CALLS, "50", Feature::PullingClients),
     (REQUESTS, "report", Feature::Reports),
     ("answers of a controller", "report", Feature::Reports),
     (REQUESTS, "backup_status", Feature::Backup),

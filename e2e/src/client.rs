@@ -153,6 +153,16 @@ impl Client {
             .context("wait for a request")
     }
 
+    /// Waits for the next server request, other than a notice that the members of a consumer group have changed.
+    pub fn next_request(&mut self) -> Result<RemotingCommand> {
+        let is_wanted = |frame: &RemotingCommand| {
+            !frame.is_response() && frame.code != flotilla_api::remoting::codes::request::NOTIFY_CONSUMER_IDS_CHANGED
+        };
+        self.connection
+            .wait_for(self.timeout, is_wanted)
+            .context("wait for a request")
+    }
+
     /// Responds to a server request.
     pub fn reply(&mut self, answer: &RemotingCommand) -> Result<()> {
         self.connection.write(answer).context("write the answer")

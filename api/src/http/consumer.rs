@@ -13,6 +13,13 @@ pub struct ConsumerGroup {
     pub settings: ConsumerGroupSettings,
     /// Connected clients.
     pub members: Vec<ConsumerMember>,
+    /// True if the members broadcast. Each then stores its own offsets, which `queues` and `lag` do not show. Omitted otherwise.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub broadcasting: bool,
+    /// Client ids that several running consumers have, so that they consume the same messages. Returned only when a single
+    /// consumer group is requested, and omitted if empty.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub shared_client_ids: Vec<String>,
     /// Subscriptions of the members; if they differ, the most recently reported one. Returned only when a single
     /// consumer group is requested, and omitted if empty.
     #[serde(skip_serializing_if = "Vec::is_empty")]

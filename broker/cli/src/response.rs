@@ -28,6 +28,21 @@ pub(super) fn print_tables(response: &Value, tables: Tables) -> anyhow::Result<(
             "quorum lost: start the nodes that are down, or run `flotilla cluster recover` if their data is lost"
         );
     }
+    if response["subscriptions_differ"] == true {
+        eprintln!(
+            "warning: the members have different subscriptions, so some queues are not consumed or messages are skipped; \
+             give all members the same subscriptions, or use one consumer group for each"
+        );
+    }
+    for client_id in response["shared_client_ids"].as_array().into_iter().flatten() {
+        eprintln!(
+            "warning: several processes have the client id {client_id}, so they consume the same messages; give each its own \
+             instanceName"
+        );
+    }
+    if response["broadcasting"] == true {
+        eprintln!("the group broadcasts: each member stores its own offsets, so their progress and lag are not shown");
+    }
     if response["truncated"] == true {
         eprintln!("the list is incomplete: there are more results than one response holds");
     }

@@ -84,6 +84,18 @@ pub enum PeerCall<'a> {
     PullOffsets,
     /// Fetches facts about the node, with its settings and metrics if `details` is set. Requires `Feature::Reports`.
     Report { details: bool },
+    /// Redirects the next pulls of a consumer group's C++ clients on the node. Requires `Feature::PullingClients`.
+    RedirectPulls {
+        consumer_group: &'a str,
+        topic: &'a str,
+        offsets: &'a [u8],
+    },
+    /// Lists the node's connections that pull for a consumer group, and asks those of the `suspects` when their consumer
+    /// started. Requires `Feature::PullingClients`.
+    Pullers {
+        consumer_group: &'a str,
+        suspects: &'a [u8],
+    },
 }
 
 /// A request that is forwarded, over one hop, to the leader:
@@ -165,6 +177,8 @@ mod kind {
     pub const RESERVE_DELIVERY: u8 = 46;
     pub const PULL_OFFSETS: u8 = 47;
     pub const REPORT: u8 = 48;
+    pub const REDIRECT_PULLS: u8 = 49;
+    pub const PULLERS: u8 = 50;
 }
 
 /// The kinds that [`PeerCall::decode`] reads. A test compares them with `docs/formats.md`, so a new call cannot work
@@ -195,6 +209,8 @@ pub const KINDS: &[u8] = &[
     kind::RESERVE_DELIVERY,
     kind::PULL_OFFSETS,
     kind::REPORT,
+    kind::REDIRECT_PULLS,
+    kind::PULLERS,
 ];
 
 /// [`HistoryScope`] as a byte.
@@ -226,6 +242,7 @@ impl<'a> PeerCall<'a> {
             Self::Request(ForwardedRequest { waits: true, .. })
             | Self::CheckStorage { .. }
             | Self::Report { .. }
+            | Self::Pullers { .. }
             | Self::CompactionPass { .. }
             | Self::ToClient(ClientRequest {
                 action: ClientAction::Call(..),
@@ -282,6 +299,24 @@ impl<'a> PeerCall<'a> {
                 put_duration(&mut out, demand.wanted);
             }
             Self::Report { details } => out.put_slice(&[kind::REPORT, u8::from(*details)]),
+            Self::RedirectPulls {
+                consumer_group,
+                topic,
+                offsets,
+            } => {
+                out.put_u8(kind::REDIRECT_PULLS);
+                put_text(&mut out, consumer_group);
+                put_text(&mut out, topic);
+                out.put_slice(offsets);
+            }
+            Self::Pullers {
+                consumer_group,
+                suspects,
+            } => {
+                out.put_u8(kind::PULLERS);
+                put_text(&mut out, consumer_group);
+                out.put_slice(suspects);
+            }
             Self::PullOffsets => out.put_u8(kind::PULL_OFFSETS),
             Self::PendingUploads => out.put_u8(kind::PENDING_UPLOADS),
             Self::Backup { group, request } => put_for_group(&mut out, kind::BACKUP, *group, request),
@@ -388,6 +423,15 @@ impl<'a> PeerCall<'a> {
             kind::PULL_OFFSETS => Self::PullOffsets,
             kind::REPORT => Self::Report {
                 details: *rest.first()? != 0,
+            },
+            kind::REDIRECT_PULLS => Self::RedirectPulls {
+                consumer_group: take_text(&mut rest)?,
+                topic: take_text(&mut rest)?,
+                offsets: rest,
+            },
+            kind::PULLERS => Self::Pullers {
+                consumer_group: take_text(&mut rest)?,
+                suspects: rest,
             },
             kind::PENDING_UPLOADS => Self::PendingUploads,
             kind::TO_CLIENT => Self::ToClient(ClientRequest::read(call)?),

@@ -178,6 +178,15 @@ impl PulledQueues {
         valid.map(|(key, _)| key.0).collect()
     }
 
+    /// Returns the ids of the connections that pull from these topics.
+    pub fn connections(&self, consumer_group: u64, topics: RangeInclusive<u64>, now: Instant) -> HashSet<u64> {
+        let leases = self.shard(consumer_group);
+        let valid = leases
+            .range(keys(consumer_group, topics))
+            .filter(|(_, lease)| lease.is_valid(now));
+        valid.map(|(key, _)| key.1).collect()
+    }
+
     /// Returns how far each of these connections has pulled its queues, and for how long it has not used them.
     pub fn pull_offsets(&self, connections: &HashSet<u64>, now: Instant) -> Vec<(QueueKey, i64, Duration)> {
         let mut offsets = Vec::new();

@@ -20,6 +20,7 @@ use tokio::sync::{Semaphore, SemaphorePermit, mpsc, watch};
 
 use crate::known_topics::KnownTopics;
 use crate::lanes::Lanes;
+use crate::pending_redirects::PendingRedirects;
 use crate::pending_responses::{ClientCallError, PendingResponses};
 use crate::resubscriptions::{Resubscriptions, SubscriptionChange, Subscriptions};
 
@@ -58,7 +59,9 @@ pub struct Connection {
     pub sends_to_begin: AtomicUsize,
     /// The topic ids that this client's offsets refer to.
     pub known_topics: KnownTopics,
-    /// Notified whenever a client on this connection changes a subscription.
+    /// The offset resets that this connection's next pulls must report.
+    pub redirects: PendingRedirects,
+    /// Notified whenever a client on this connection changes a subscription, or gets a redirect.
     pub resubscribed: watch::Sender<()>,
     /// Limits concurrent log reads.
     reads: Semaphore,
@@ -200,6 +203,16 @@ pub struct ConnectedProducer {
     pub version: i32,
 }
 
+/// One connection of a member of a consumer group.
+#[derive(Debug)]
+pub struct MemberConnection {
+    /// The client's id.
+    pub client_id: String,
+    /// Language code.
+    pub language: u8,
+    pub connection: Arc<Connection>,
+}
+
 /// A client whose last connection to this node closed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DepartedClient {
@@ -297,6 +310,7 @@ impl ConnectionTable {
             lanes: Lanes::default(),
             sends_to_begin: AtomicUsize::new(0),
             known_topics: KnownTopics::default(),
+            redirects: PendingRedirects::default(),
             resubscribed: watch::Sender::new(()),
             reads: Semaphore::new(READS_PER_CONNECTION_MAX as usize),
             pending_responses: PendingResponses::default(),
@@ -443,6 +457,23 @@ impl ConnectionTable {
             .values()
             .filter(|client| client.seen.consumer_groups.contains(consumer_group));
         members.filter_map(ClientEntry::latest_connection).collect()
+    }
+
+    /// Returns those of the connections `ids` on which a remoting client has announced itself as a member of this group.
+    pub fn remoting_members(&self, consumer_group: &str, ids: &HashSet<u64>) -> Vec<MemberConnection> {
+        let tables = self.tables.lock();
+        let connections = ids.iter().filter_map(|id| tables.connections.get(id));
+        let mut members = Vec::new();
+        for (connection, client_ids) in connections.filter(|(connection, _)| !connection.is_grpc()) {
+            let clients = client_ids.iter().filter_map(|client_id| tables.clients.get(client_id));
+            let clients = clients.filter(|client| client.seen.consumer_groups.contains(consumer_group));
+            members.extend(clients.map(|client| MemberConnection {
+                client_id: client.seen.client_id.clone(),
+                language: client.seen.language,
+                connection: Arc::clone(connection),
+            }));
+        }
+        members
     }
 
     /// Returns a connection for each live client that `wanted` selects, ordered by client id.

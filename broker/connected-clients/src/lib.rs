@@ -14,6 +14,7 @@ pub mod long_poll;
 pub mod long_poll_budget;
 pub mod notified_resets;
 pub mod pending_commits;
+pub mod pending_redirects;
 pub mod pending_responses;
 pub(crate) mod pop_target;
 pub mod pop_turns;

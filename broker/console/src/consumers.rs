@@ -107,6 +107,7 @@ pub async fn one(
         let body = html! {
             p.health.(if all_lag > 0 && group.members.is_empty() { "weak" } else { "well" }) {
                 @if group.lag.is_none() && all_lag == 0 { "The lag is unknown, because not all queues could be counted." }
+                @else if all_lag == 0 && group.broadcasting { "The lag is unknown: the group broadcasts, so each member stores its own offsets." }
                 @else if all_lag == 0 { "No lag: all messages in these queues have been consumed." }
                 @else if oldest == 0 { (count(all_lag)) " messages behind." }
                 @else { (count(all_lag)) " messages behind; the oldest has waited " (span(oldest)) "." }
@@ -116,6 +117,12 @@ pub async fn one(
                 p.problem {
                     "The members have different subscriptions, so some receive messages meant for others. Configure all of them \
                      with the same subscriptions."
+                }
+            }
+            @for client_id in &group.shared_client_ids {
+                p.problem {
+                    "Several processes have the client id " (text(client_id)) ", so they consume the same messages. Give each its own \
+                     instanceName."
                 }
             }
             @if pending > 0 { p.hint { "An offset reset is pending in " (count(pending as u64)) " queues: their consumers have not adopted it yet." } }

@@ -10,13 +10,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_api::http::{ConsumerGroup, ConsumerGroupSettings, ConsumerQueue, Items};
+use flotilla_cluster_view::pulled_queues::name_hash;
 use flotilla_cluster_view::{Broker, Directory, Origin, RoutingKey};
 use flotilla_controller::coordinator_slots::{SLOTS, TOPIC, slot};
 use flotilla_controller::features::Feature;
 use flotilla_controller::metadata::Metadata;
 use flotilla_controller::subscription_group::SubscriptionGroupConfig;
 use flotilla_conversions::api_settings::{consumer_group, warnings};
-use flotilla_leader_requests::members::subscriptions;
+use flotilla_leader_requests::members::{shared_ids, subscriptions};
 use flotilla_request_handlers::consumer_stats;
 use futures_util::future::join_all;
 use futures_util::stream::{self, StreamExt};
@@ -101,6 +102,9 @@ pub async fn with_light_queues(
     if !group.stale && broker.directory.allows(Feature::Completeness) {
         add_light_queues(broker, &mut group.value).await;
     }
+    if !group.stale {
+        add_shared_client_ids(broker, &mut group.value).await;
+    }
     Ok(group)
 }
 
@@ -121,6 +125,16 @@ pub async fn one(broker: &Arc<Broker>, consumer_group: &str) -> Result<ReadResul
         value: group,
         stale: described.stale,
     })
+}
+
+/// Broadcasting members are meant to consume the same messages, and Java ones on one host share an id by default.
+async fn add_shared_client_ids(broker: &Broker, group: &mut ConsumerGroup) {
+    if group.broadcasting || group.members.is_empty() {
+        return;
+    }
+    let shared = shared_ids::find(broker, &group.name).await;
+    let ids = group.members.iter().map(|member| &member.client_id);
+    group.shared_client_ids = ids.filter(|id| shared.contains(&name_hash(id))).cloned().collect();
 }
 
 fn reads_lite_topic(directory: &Directory, consumer_group: &str) -> bool {
@@ -263,6 +277,7 @@ async fn describe(
             warnings: warnings_of(&broker.directory, &name),
             name,
             members: known.members,
+            broadcasting: known.broadcasting,
             subscriptions: known.subscriptions,
             lag: (!progress.stale).then(|| queues.iter().map(|queue| queue.lag).sum()),
             queues,

@@ -14,7 +14,7 @@ use flotilla_cluster_view::{Broker, Hosts, Origin, delivery_limit, topic_changes
 use flotilla_errors::{Failure, catch_panic};
 use flotilla_leader_requests::leader::pull_route;
 use flotilla_leader_requests::leader::send::{DecodedBundles, send_bundles};
-use flotilla_leader_requests::members::{client_calls, membership, sharing, subscriptions};
+use flotilla_leader_requests::members::{client_calls, membership, redirects, shared_ids, sharing, subscriptions};
 use flotilla_leader_requests::{leader, remoting};
 use flotilla_replica::Replica;
 use flotilla_request_handlers::node_stats;
@@ -64,6 +64,15 @@ pub async fn serve(broker: &Arc<Broker>, call: Bytes) -> Bytes {
         PeerCall::ToClient(asked) => client_calls::serve(broker, asked).await.encode(),
         PeerCall::Subscriptions { consumer_group } => subscriptions::serve(broker, consumer_group),
         PeerCall::PulledQueues { consumer_groups } => sharing::serve(broker, consumer_groups),
+        PeerCall::RedirectPulls {
+            consumer_group,
+            topic,
+            offsets,
+        } => redirects::serve(broker, consumer_group, topic, offsets),
+        PeerCall::Pullers {
+            consumer_group,
+            suspects,
+        } => shared_ids::serve(broker, consumer_group, suspects).await,
         PeerCall::PullOffsets => sharing::serve_pull_offsets(broker),
         PeerCall::ReserveDelivery { schedule, demand } => delivery_limit::serve(broker, schedule, demand),
         PeerCall::Part(request) => node_stats::serve(broker, &request),

@@ -101,10 +101,10 @@ impl ConsumerContext {
         Ok(target)
     }
 
-    /// Returns whether the client's subscription or the topic's id has changed.
+    /// Returns whether the client's subscription or the topic's id has changed, or the client has got a redirect.
     pub(super) fn is_outdated(&self, broker: &Broker) -> bool {
         let has_changed = |watched: &watch::Receiver<()>| watched.has_changed().unwrap_or(true);
-        (has_changed(&self.resubscribed) && self.subscription_changed(broker))
+        (has_changed(&self.resubscribed) && self.client_changed(broker))
             || (has_changed(&self.topic_changes) && self.topic_changed(broker))
     }
 
@@ -113,7 +113,7 @@ impl ConsumerContext {
         let (mut resubscribed, mut topic_changes) = (self.resubscribed.clone(), self.topic_changes.clone());
         loop {
             let changed = tokio::select! {
-                Ok(()) = resubscribed.changed() => self.subscription_changed(broker),
+                Ok(()) = resubscribed.changed() => self.client_changed(broker),
                 Ok(()) = topic_changes.changed() => self.topic_changed(broker),
                 // Both channels are closed.
                 else => return std::future::pending().await,
@@ -122,6 +122,10 @@ impl ConsumerContext {
                 return;
             }
         }
+    }
+
+    fn client_changed(&self, broker: &Broker) -> bool {
+        self.subscription_changed(broker) || self.connection.redirects.has(&self.group, &self.topic)
     }
 
     fn subscription_changed(&self, broker: &Broker) -> bool {

@@ -57,6 +57,9 @@ pub async fn pull(broker: &Arc<Broker>, pull: &mut PullRequest, origin: &Origin)
         pull.check(broker)?;
         return Ok(redirect(broker, pull, PullStatus::NoMatchedMessage, queue_offset));
     }
+    if let Some(target) = connection.redirects.take(&pull.consumer_group, &pull.topic, pull.queue) {
+        return Ok(redirect(broker, pull, PullStatus::OffsetReset, target));
+    }
     if let Some(beginning) = consumer_context
         .restart_offset(broker, pull.queue, queue_offset)
         .await?

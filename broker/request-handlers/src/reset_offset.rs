@@ -2,8 +2,8 @@
 //!
 //! A clustering group's offsets are reset where they are stored, with the queue. Its consumers, of any version, are
 //! redirected by their next pull and need not be online (`broker/state/src/resets.rs`). A broadcasting group's consumers keep
-//! their own offsets and are notified over their connections (RESET_CONSUMER_CLIENT_OFFSET). In a lite topic, each light queue
-//! has its own offset (`broker/leader-requests/src/leader/light/reset.rs`).
+//! their own offsets and are notified over their connections (RESET_CONSUMER_CLIENT_OFFSET), except C++ ones that are pulling
+//! ([`redirects`]). In a lite topic, each light queue has its own offset (`broker/leader-requests/src/leader/light/reset.rs`).
 //!
 //! `reset_adoption.rs` says when a reset ends, and `broker/tasks/src/stuck_resets.rs` reaches consumers that do not pull.
 
@@ -22,7 +22,7 @@ use flotilla_controller::features::Feature;
 use flotilla_controller::metadata::Topic;
 use flotilla_errors::{ErrorKind, Failure, check_group};
 use flotilla_leader_requests::forward::Idempotency;
-use flotilla_leader_requests::members::client_calls;
+use flotilla_leader_requests::members::{client_calls, redirects};
 use flotilla_leader_requests::requests::admin::ResetCall;
 use flotilla_leader_requests::requests::light::{InTopic, ResetPage, calls};
 use flotilla_leader_requests::requests::offsets::{OffsetKey, OffsetQuery, QueueBound};
@@ -84,7 +84,7 @@ pub async fn execute(
     let plan = plan(broker, header, origin).await?;
     let offsets = plan.offsets(header);
     if let Some(members) = &plan.broadcasters {
-        if notify_members(broker, header, &members.connections, &offsets).await {
+        if reset_broadcasters(broker, header, &members.connections, &offsets).await {
             return Ok(offsets);
         }
         let remark = format!("the consumer group[{}] not online", header.consumer_group);
@@ -308,6 +308,25 @@ pub async fn take_turn(broker: &Arc<Broker>, client_id: &str) -> Result<bool, Fa
     .await
 }
 
+/// Moves each member of a broadcasting group to these offsets. Returns false if none of them is connected.
+async fn reset_broadcasters(
+    broker: &Arc<Broker>,
+    header: &ResetOffsetHeader<'_>,
+    members: &[Connection],
+    offsets: &[(u32, i64)],
+) -> bool {
+    let mut others = members.to_vec();
+    if members.iter().any(is_cpp) {
+        let redirected = redirects::redirect(broker, header.consumer_group, header.topic, offsets).await;
+        others.retain(|member| !redirected.contains(&name_hash(&member.client_id)));
+    }
+    notify_members(broker, header, &others, offsets).await || others.len() < members.len()
+}
+
+fn is_cpp(member: &Connection) -> bool {
+    member.language == language::name(language::CPP)
+}
+
 /// Tells members to move to these offsets of the topic's queues. Returns false if none of them is connected.
 pub async fn notify_members(
     broker: &Arc<Broker>,
@@ -319,7 +338,7 @@ pub async fn notify_members(
     for member in members {
         let mut push = RemotingCommand::request(codes::RESET_CONSUMER_CLIENT_OFFSET);
         header.encode(&mut push.fields);
-        let body = match member.language == language::name(language::CPP) {
+        let body = match is_cpp(member) {
             true => table.to_cpp_bytes(),
             false => table.to_bytes(),
         };

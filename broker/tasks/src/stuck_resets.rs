@@ -3,7 +3,8 @@
 //! A pull is redirected to the new offset, but a consumer whose listener is stuck has a full buffer and does not pull. The
 //! request that reaches it (RESET_CONSUMER_CLIENT_OFFSET) pauses all its topics for 10 s, and would repeat messages if it
 //! were adopting the reset already. So it goes only to members that have had time for that, and one at a time
-//! ([`flotilla_connected_clients::reset_turns`]).
+//! ([`flotilla_connected_clients::reset_turns`]). A C++ client pauses the listed queues for two minutes instead. It is told all
+//! the same, because nothing else makes it discard its buffer.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -7,8 +7,10 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use flotilla_api::remoting::codes::request;
 use flotilla_api::remoting::frame::RemotingCommand;
+use flotilla_api::remoting::language;
 use flotilla_e2e::client::{Client, pull_request};
 use flotilla_e2e::cluster::Cluster;
+use flotilla_e2e::command::succeeds_with_progress;
 use flotilla_e2e::requests::{consumer_data, heartbeat_request};
 use flotilla_e2e::{time_bound, wait};
 use serde_json::json;
@@ -30,6 +32,19 @@ fn heartbeat(client: &str, expression: Option<&str>) -> RemotingCommand {
 
 fn alive(client: &mut Client, heartbeat: RemotingCommand) {
     assert_eq!(client.call(heartbeat).expect("heartbeat").code, 0);
+}
+
+/// Returns what `flotilla consumer-group describe` prints beside its tables.
+fn notes(cluster: &Cluster) -> String {
+    let node = &cluster.nodes()[0];
+    let http = format!("{}:{}", node.host.address, node.ports.http);
+    succeeds_with_progress(&format!("consumer-group describe {GROUP} --http {http}"), "").1
+}
+
+fn group_pull(offset: i64, timeout: Duration) -> RemotingCommand {
+    let mut pull = pull_request(TOPIC, 0, offset, timeout);
+    pull.fields.set("consumerGroup", GROUP);
+    pull
 }
 
 fn reply_to(client: &str, body: &str) -> RemotingCommand {
@@ -145,8 +160,15 @@ fn subscription_mismatch_is_reported_and_offset_reset_overrides_stale_commits() 
     assert_eq!(differs(), json!(false));
     alive(&mut other, heartbeat("other@1", Some("b")));
     assert_eq!(differs(), json!(true));
+    // Reported for rocketmq-spring as apache/rocketmq-spring#556.
+    let printed = notes(&cluster);
+    assert!(
+        printed.contains("the members have different subscriptions"),
+        "{printed}"
+    );
     alive(&mut other, heartbeat("other@1", Some("a")));
     assert_eq!(differs(), json!(false));
+    assert_eq!(notes(&cluster), "");
 
     for number in 0..10 {
         one.send(TOPIC, 0, &format!("message {number}")).expect("send");
@@ -159,11 +181,7 @@ fn subscription_mismatch_is_reported_and_offset_reset_overrides_stale_commits() 
     time_bound!(lag_ms < Some(60_000), "{queue}");
 
     // A consumer waits at the end; the reset wakes it and sends it back, and what it still says is left out.
-    let wait_at = |offset| {
-        let mut pull = pull_request(TOPIC, 0, offset, SOON);
-        pull.fields.set("consumerGroup", GROUP);
-        pull
-    };
+    let wait_at = |offset| group_pull(offset, SOON);
     let mut waits = connect(&cluster, 2);
     let waiting = waits.ask(wait_at(10)).expect("pull");
     let reset = |wanted| http.post(&format!("{path}/reset"), &wanted).expect("reset");
@@ -207,4 +225,103 @@ fn subscription_mismatch_is_reported_and_offset_reset_overrides_stale_commits() 
     }
     let (status, told) = reset(json!({"topic": "nowhere", "timestamp": 0}));
     assert_eq!(status, 404, "{told}");
+}
+
+/// Reported for the C++ client as apache/rocketmq-client-cpp#481.
+#[test]
+fn a_reset_redirects_each_broadcasting_cpp_consumer_that_pulls_and_tells_the_others() -> Result<()> {
+    let cluster = Cluster::steady(3)?;
+    let http = cluster.http(0);
+    http.create_topic(TOPIC, 1)?;
+    let mut sender = cluster.client(0)?;
+    (0..5).try_for_each(|_| sender.send(TOPIC, 0, "m").map(drop))?;
+    let join = |node, client_id, language| -> Result<Client> {
+        let mut consumer = consumer_data(GROUP, TOPIC, "*");
+        consumer["messageModel"] = json!("BROADCASTING");
+        let mut heartbeat = heartbeat_request(client_id, &[consumer], &[]);
+        heartbeat.language = language;
+        let mut client = cluster.client(node)?;
+        client.call_ok(heartbeat)?;
+        Ok(client)
+    };
+    let mut stuck = join(1, "stuck", language::CPP)?;
+    let mut java = join(1, "java", language::JAVA)?;
+    // A client also sends heartbeats to nodes from which it does not pull.
+    let mut spare = join(0, "far", language::CPP)?;
+    let mut pullers = [join(0, "near", language::CPP)?, join(2, "far", language::CPP)?];
+    let mut waiting = Vec::new();
+    for client in pullers.iter_mut().chain([&mut java]) {
+        client.call_ok(group_pull(0, Duration::ZERO))?;
+        waiting.push(client.ask(group_pull(5, SOON))?);
+    }
+    let printed = notes(&cluster);
+    assert!(printed.contains("the group broadcasts"), "{printed}");
+
+    let target = json!({"topic": TOPIC, "queue": 0, "offset": 2});
+    http.post_ok(&format!("/v1/consumer-groups/{GROUP}/reset"), &target)?;
+    let begun = Instant::now();
+    for (client, waiting) in pullers.iter_mut().zip(waiting) {
+        let mut answer = client.answer(waiting)?;
+        time_bound!(begun.elapsed() < SOON / 2, "it need not wait for a message");
+        if answer.fields.get("nextBeginOffset") == Some("5") {
+            answer = client.call(group_pull(5, Duration::ZERO))?;
+        }
+        assert_eq!((answer.code, answer.fields.get("nextBeginOffset")), (21, Some("2")));
+        client.call_ok(group_pull(2, Duration::ZERO))?;
+    }
+    for client in [&mut stuck, &mut java] {
+        client.asked(request::RESET_CONSUMER_CLIENT_OFFSET)?;
+        client.call_ok(group_pull(4, Duration::ZERO))?;
+    }
+    // Requests to a client arrive in order, so a reset would precede this reply.
+    let asked = sender.ask(reply_to("far", "last"))?;
+    let first = spare.next_request()?;
+    assert_eq!(first.code, request::PUSH_REPLY_MESSAGE_TO_CLIENT);
+    spare.reply(&RemotingCommand::response(&first, 0))?;
+    sender.answer(asked)?;
+    spare.call_ok(group_pull(4, Duration::ZERO))?;
+    Ok(())
+}
+
+/// Reported for rocketmq-spring as apache/rocketmq-spring#99.
+#[test]
+fn a_shared_client_id_is_reported_only_if_its_connections_belong_to_different_processes() -> Result<()> {
+    let cluster = Cluster::steady(3)?;
+    cluster.http(0).create_topic(TOPIC, 1)?;
+    let mut connections = Vec::new();
+    for node in [1, 1, 2] {
+        let mut client = cluster.client(node)?;
+        client.call_ok(heartbeat("host@app", Some("*")))?;
+        connections.push(client);
+    }
+    let mut describe = |start_times: [u64; 3]| -> Result<String> {
+        for client in &mut connections {
+            client.call(group_pull(0, Duration::ZERO))?;
+            client.ask(group_pull(0, SOON))?;
+        }
+        std::thread::scope(|scope| {
+            let answers = connections.iter_mut().zip(start_times).map(|(client, time)| {
+                scope.spawn(move || {
+                    let asked = client.asked(request::GET_CONSUMER_RUNNING_INFO)?;
+                    let report = json!({"properties": {"PROP_CONSUMER_START_TIMESTAMP": time.to_string()}});
+                    client.reply(&RemotingCommand::response(&asked, 0).with_body(report.to_string()))
+                })
+            });
+            let answers = Vec::from_iter(answers);
+            let printed = notes(&cluster);
+            answers
+                .into_iter()
+                .try_for_each(|answer| answer.join().expect("no panic"))?;
+            Ok(printed)
+        })
+    };
+    assert_eq!(describe([7, 7, 7])?, "", "one process with three connections");
+    for start_times in [[7, 8, 7], [7, 7, 8]] {
+        // An answer that a stall delays does not count.
+        wait::until("the id is reported", SOON, || {
+            let is_reported = describe(start_times)?.contains("several processes have the client id \"host@app\"");
+            Ok(is_reported.then_some(()))
+        })?;
+    }
+    Ok(())
 }

@@ -39,7 +39,7 @@ fn the_bytes_are_those_of_released_nodes() {
         let action = ClientAction::Probe;
         PeerCall::ToClient(ClientRequest { client, action })
     };
-    let calls: [(PeerCall<'_>, &[u8]); 13] = [
+    let calls: [(PeerCall<'_>, &[u8]); 15] = [
         (PeerCall::AliveMembers, b"\x02"),
         (PeerCall::Report { details: true }, b"\x30\x01"),
         (
@@ -69,6 +69,21 @@ fn the_bytes_are_those_of_released_nodes() {
             b"\x14\x02\0\x02CG\0\x01c\0\0\0\0\0",
         ),
         (PeerCall::Subscriptions { consumer_group: "G" }, b"\x15G"),
+        (
+            PeerCall::RedirectPulls {
+                consumer_group: "G",
+                topic: "T",
+                offsets: b"xy",
+            },
+            b"\x31\0\x01G\0\x01Txy",
+        ),
+        (
+            PeerCall::Pullers {
+                consumer_group: "G",
+                suspects: b"xy",
+            },
+            b"\x32\0\x01Gxy",
+        ),
     ];
     for (call, bytes) in calls {
         assert_eq!(call.encode(), bytes, "{call:?}");

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use flotilla_api::http::{ConsumerMember, ConsumerQueue, ConsumerSubscription};
+use flotilla_api::remoting::bodies::MessageModel;
 use flotilla_api::remoting::language;
 use flotilla_cluster_view::Broker;
 use flotilla_cluster_view::lags::{self, QueueLag};
@@ -28,6 +29,9 @@ pub struct SlotReport {
 pub struct CoordinatedGroup {
     pub members: Vec<ConsumerMember>,
     pub topics: Vec<String>,
+    /// Releases before 0.5.0 do not send it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub broadcasting: bool,
     /// Set only when a single consumer group is requested, because filters can be long. Release 0.1.0 neither sends nor
     /// reads it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -68,6 +72,7 @@ fn describe_group(group: &flotilla_state::ConsumerGroup, with_filters: bool) -> 
     });
     CoordinatedGroup {
         members: members.collect(),
+        broadcasting: group.shape.message_model == MessageModel::Broadcasting.ordinal(),
         subscriptions: subscriptions.collect(),
         topics: lags::subscribed_topics(group).cloned().collect(),
     }

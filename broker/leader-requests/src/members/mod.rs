@@ -2,5 +2,7 @@
 
 pub mod client_calls;
 pub mod membership;
+pub mod redirects;
+pub mod shared_ids;
 pub mod sharing;
 pub mod subscriptions;
