@@ -65,7 +65,8 @@ pub struct DeadLetterResend {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<i64>", range(min = 0), extend("nullable" = true))]
     pub queue: Option<u32>,
-    /// Offset of the dead letter to resend, or of the first one if `max` is set.
+    /// Offset of the dead letter to resend, or of the first one if `max` is set. If there is none at this offset, nothing
+    /// is resent and the status is 404. Defaults to the oldest dead letter.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0), extend("nullable" = true))]
     pub offset: Option<i64>,

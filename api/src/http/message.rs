@@ -14,13 +14,14 @@ pub struct MessageQuery {
     /// Topic of the messages.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub topic: Option<String>,
-    /// Queue number, starting at 0.
+    /// Queue number, starting at 0. With `key` or `since`, only this queue is searched.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub queue: Option<u32>,
     /// Queue offset of the message, or of the first message if `max` is set.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub offset: Option<i64>,
-    /// One of the message's keys, or its unique key.
+    /// One of the message's keys, or its unique key. The list is newest first, and `truncated` if there are more
+    /// messages or a part of the topic was not searched.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
     /// Message id. If `topic` is set, this may also be the id assigned by the producer.
@@ -28,9 +29,13 @@ pub struct MessageQuery {
     pub id: Option<String>,
     /// Return messages stored at or after this time (milliseconds since the Unix epoch), oldest first. Without `queue`,
     /// all queues are read, or only the busiest if more than 256 have messages. The list is `truncated` if any were
-    /// omitted. With `key`, the list is newest first, but tiered messages are searched from this time on.
+    /// omitted. With `key`, the list is newest first, but unless `until` is set, tiered messages are searched from this time on.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub since: Option<i64>,
+    /// With `key`, return messages stored at or before this time (milliseconds since the Unix epoch). To continue a
+    /// `truncated` list, pass the `stored_at` of its last message; the messages of that millisecond are listed again.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub until: Option<i64>,
     /// Maximum number of messages to return, up to 100. If set, the response is a list.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max: Option<usize>,

@@ -32,6 +32,7 @@ fn queue_json_includes_leader_rate_and_segments() {
         rate: Some(Rate {
             messages: 7,
             bytes: 900,
+            ..Rate::default()
         }),
         segments: vec![QueueSegment {
             generation: 1,

@@ -1,7 +1,7 @@
 //! Defines the columns that commands print for nodes, Raft groups, topics, consumer groups and messages.
 
 use super::moves::MOVES;
-use super::table::{Column, Tables};
+use super::table::{Column, MESSAGE_RATE, Tables};
 
 pub(super) const NODES: &[Column] = &[
     ("node", "node"),
@@ -32,7 +32,7 @@ pub(super) const GROUPS: &[Column] = &[
     ("term", "term"),
     ("open queues", "open_queues"),
     ("slots", "coordinator_slots"),
-    ("messages/s", "rate.messages"),
+    MESSAGE_RATE,
     ("bytes/s", "rate.bytes"),
     ("draining", "draining"),
     ("kept segments", "kept_segments"),
@@ -77,7 +77,7 @@ pub(super) const QUEUES: &[Column] = &[
     ("leader", "leader"),
     ("min", "min_offset"),
     ("max", "max_offset"),
-    ("messages/s", "rate.messages"),
+    MESSAGE_RATE,
     ("bytes/s", "rate.bytes"),
     ("local from", "local_offset"),
 ];

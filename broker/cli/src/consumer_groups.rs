@@ -120,7 +120,7 @@ impl Verb for ConsumerGroupVerb {
         let (response, tables): (Value, Tables) = match self {
             Self::List => {
                 let mut response = client.get("/v1/consumer-groups")?;
-                add_group_totals(&mut response)?;
+                add_group_totals(&mut response, session.as_json)?;
                 (response, &[("items", CONSUMER_GROUPS)])
             }
             Self::Describe { consumer_group } => (client.get(&resource(consumer_group).path)?, PROGRESS),
@@ -157,6 +157,9 @@ impl Verb for ConsumerGroupVerb {
                 (client.delete(&path)?, &[])
             }
         };
+        if !session.as_json && response.get("lag") == Some(&Value::Null) && tables == PROGRESS {
+            eprintln!("the total lag is unknown, because not all queues could be counted");
+        }
         session.print(&response, tables)?;
         print_warnings(&response)
     }
@@ -181,12 +184,18 @@ impl ConsumerGroupOptions {
     }
 }
 
-/// Adds the derived columns, total lag and member count, to each consumer group.
-fn add_group_totals(response: &mut Value) -> anyhow::Result<()> {
+/// Adds the derived columns, total lag and member count, to each consumer group. In JSON, an unknown lag stays null.
+fn add_group_totals(response: &mut Value, as_json: bool) -> anyhow::Result<()> {
     let groups: Items<ConsumerGroup> = parse(response)?;
     let shown = response["items"].as_array_mut().into_iter().flatten();
     for (shown, group) in shown.zip(groups.items) {
-        shown["lag"] = group.queues.iter().map(|queue| queue.lag).sum::<i64>().into();
+        let counted: i64 = group.queues.iter().map(|queue| queue.lag).sum();
+        shown["lag"] = match shown.get("lag") {
+            Some(Value::Null) if as_json => Value::Null,
+            Some(Value::Null) if counted == 0 => "unknown".into(),
+            Some(Value::Null) => format!(">={counted}").into(),
+            _ => counted.into(),
+        };
         shown["members_online"] = group.members.len().into();
     }
     Ok(())

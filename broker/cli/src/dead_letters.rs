@@ -32,8 +32,8 @@ pub enum DeadLetterVerb {
     #[command(after_help = example("dead-letter list billing"))]
     List(DeadLetterSelection),
     /// Resend dead letters to their original topic: the message at --offset, or up to --max messages starting there.
-    /// Fails if any of them is not resent.
-    #[command(after_help = example("dead-letter resend billing --only-group --queue 0 --offset 0 --max 100"))]
+    /// Without --offset, starts at the oldest. Fails if there is none at --offset, or if any of them is not resent.
+    #[command(after_help = example("dead-letter resend billing --only-group --max 100"))]
     Resend {
         #[command(flatten)]
         selection: DeadLetterSelection,

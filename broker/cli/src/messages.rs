@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 use flotilla_api::http::{MessageQuery, WaitingQuery};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::admin_client::{path_part, query};
 use super::columns::MESSAGES;
@@ -43,12 +43,15 @@ pub struct MessageSelection {
     /// Message key.
     #[arg(long, conflicts_with_all = ["queue", "offset"])]
     key: Option<String>,
-    /// Message ID.
+    /// Message ID. An ID that the producer assigned also needs --topic.
     #[arg(long, conflicts_with_all = ["queue", "offset", "key"])]
     id: Option<String>,
     /// Earliest store time, in RFC 3339 or in milliseconds since the Unix epoch.
     #[arg(long, value_parser = parse_time)]
     since: Option<i64>,
+    /// Latest store time of a search by key, in the same formats.
+    #[arg(long, value_parser = parse_time, requires = "key")]
+    until: Option<i64>,
     /// Maximum number of messages, up to 100.
     #[arg(long)]
     max: Option<usize>,
@@ -92,14 +95,41 @@ impl Verb for MessageVerb {
         match self {
             Self::ListWaiting(selection) => selection.list(session, false),
             Self::Find(selection) => {
+                let is_by_key = selection.key.is_some();
                 let selected = query(&selection.into_query())?;
-                let response = session.client.get(&format!("/v1/messages?{selected}"))?;
+                let mut response = session.client.get(&format!("/v1/messages?{selected}"))?;
+                if is_by_key && !session.as_json && response["truncated"] == true {
+                    eprintln!("the list is incomplete: {}", why_incomplete(&response));
+                    // Replaces the general note.
+                    response["truncated"] = false.into();
+                }
                 match response["items"].is_array() {
                     true => session.print(&response, &[("items", MESSAGES)]),
                     false => session.print(&response, &[("", MESSAGES)]),
                 }
             }
         }
+    }
+}
+
+/// Explains a truncated search by key, and how to get the rest.
+fn why_incomplete(response: &Value) -> String {
+    let items = response["items"].as_array().into_iter().flatten();
+    let times: Vec<i64> = items.filter_map(|item| item["stored_at"].as_i64()).collect();
+    match times[..] {
+        _ if response["stale"] == true => {
+            "a Raft group could not be read from its leader; search again when `flotilla cluster health` passes"
+                .to_owned()
+        }
+        [newest, .., oldest] if newest > oldest => {
+            format!("older messages are not listed; continue with --until {oldest}")
+        }
+        // The same end time would return the same list.
+        [.., time] => format!(
+            "continue with --until {} for older messages, and with --queue and --offset for more of this millisecond",
+            time - 1
+        ),
+        [] => "not all messages were searched; narrow the search with --since or --until".to_owned(),
     }
 }
 
@@ -141,7 +171,32 @@ impl MessageSelection {
             key: self.key,
             id: self.id,
             since: self.since,
+            until: self.until,
             max: self.max,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn incomplete_search_by_key_names_its_cause() {
+        let items = json!([{ "stored_at": 9 }, { "stored_at": 7 }]);
+        for (response, says) in [
+            (json!({ "items": items }), "--until 7"),
+            (
+                json!({ "items": items, "stale": true }),
+                "a Raft group could not be read",
+            ),
+            (
+                json!({ "items": [{ "stored_at": 7 }, { "stored_at": 7 }] }),
+                "--until 6",
+            ),
+            (json!({ "items": [] }), "--since"),
+        ] {
+            assert!(why_incomplete(&response).contains(says), "{response}");
         }
     }
 }

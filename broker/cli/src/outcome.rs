@@ -43,6 +43,7 @@ pub(super) fn digests_equal(response: &Value) -> anyhow::Result<()> {
 
 pub(super) fn all_resent(response: &Value) -> anyhow::Result<()> {
     let ResentDeadLetters { items, .. } = parse(response)?;
+    ensure!(!items.is_empty(), "nothing was resent: no dead letters were found");
     let failed = items.iter().filter(|item| item.problem.is_some()).count();
     ensure!(
         failed == 0,
@@ -96,7 +97,7 @@ mod tests {
         let digest = |equal: bool| json!({ "index": 7, "equal": equal, "members": [] });
         let silent =
             |leaving: bool| json!({ "index": 7, "equal": true, "members": [{ "node": "n3", "leaving": leaving }] });
-        let cases: [(OutcomeCheck, Value, Value, &str); 7] = [
+        let cases: [(OutcomeCheck, Value, Value, &str); 8] = [
             (digests_equal, silent(true), silent(false), "not compared: n3"),
             (digests_equal, digest(true), digest(false), "log index 7"),
             (
@@ -104,6 +105,12 @@ mod tests {
                 json!({ "items": [{ "message_id": "A" }] }),
                 json!({ "items": [{ "message_id": "A" }, { "problem": "no topic" }] }),
                 "1 of 2",
+            ),
+            (
+                all_resent,
+                json!({ "items": [{}] }),
+                json!({ "items": [] }),
+                "nothing was resent",
             ),
             (
                 all_renewed,

@@ -12,7 +12,7 @@ pub(super) fn print_tables(response: &Value, tables: Tables) -> anyhow::Result<(
         stdout::print(&format!("{token}\n"))?;
     }
     if response["stale"] == true {
-        eprintln!("no leader is reachable; showing one node's copy, which may be stale");
+        eprintln!("a leader is unreachable, so its data may be stale or missing");
     }
     for problem in response["problems"].as_array().into_iter().flatten() {
         eprintln!("{}", problem.as_str().unwrap_or_default());

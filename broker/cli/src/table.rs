@@ -3,8 +3,10 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use clap::ValueEnum;
+use flotilla_api::http::Rate;
 use flotilla_api::text::escape_controls;
 use flotilla_bucket::backup::point_id::{parse_rfc3339, rfc3339};
+use serde::Deserialize;
 use serde_json::Value;
 
 /// The fields that hold a time in milliseconds since the Unix epoch.
@@ -24,6 +26,8 @@ pub enum Output {
 pub type Column = (&'static str, &'static str);
 /// A message's body as text. Any other body is shown in Base64, behind `base64:`.
 pub const TEXT_BODY: Column = ("body", "body_base64");
+/// An item's messages per second, with decimals if there are few.
+pub const MESSAGE_RATE: Column = ("messages/s", "rate.messages");
 
 /// Renders items as a table.
 pub fn render(items: &[Value], columns: &[Column]) -> String {
@@ -50,6 +54,11 @@ pub fn render(items: &[Value], columns: &[Column]) -> String {
 }
 
 fn shown(item: &Value, column: Column) -> String {
+    if column == MESSAGE_RATE
+        && let Ok(rate) = Rate::deserialize(&item["rate"])
+    {
+        return rate.shown_messages().to_string();
+    }
     let cell = field(item, column.1);
     if column != TEXT_BODY {
         return cell;
@@ -102,6 +111,15 @@ mod tests {
     #[test]
     fn control_characters_do_not_reach_the_terminal() {
         assert_eq!(cell(&json!(["ä\u{1b}[2J\n"])), "ä\\u{1b}[2J\\n");
+    }
+
+    #[test]
+    fn low_rate_is_shown_with_decimals() {
+        let items = [
+            json!({ "rate": Rate::per_second(0.417, 85.0) }),
+            json!({ "rate": null }),
+        ];
+        assert_eq!(render(&items, &[MESSAGE_RATE]), "MESSAGES/S\n0.42\n-\n");
     }
 
     #[test]

@@ -6,7 +6,7 @@ use flotilla_api::http::{Cluster, Controller, Member, Node, RaftGroup, Role};
 use flotilla_cluster_view::quorums::REBUILD_ADVICE;
 use flotilla_controller::spread::sharing;
 
-use super::humanize::{count, size, span};
+use super::humanize::{counted, size, span};
 
 /// Maximum clock skew that is not reported.
 const CLOCK_SKEW_MS_MAX: u64 = 2_000;
@@ -65,13 +65,16 @@ pub fn health(cluster: &Cluster, advice: &[Advice]) -> String {
     let leaderless = cluster.groups.iter().filter(|group| group.leader.is_none());
     let closed_queues: u64 = leaderless.map(|group| group.open_queues).sum();
     match advice.first().map(|advice| advice.severity) {
-        Some(Severity::Critical) if closed_queues > 0 => {
-            format!("{} queues are unavailable for writes.", count(closed_queues))
-        }
+        Some(Severity::Critical) if closed_queues > 0 => unavailable(closed_queues),
         Some(Severity::Critical) => "Degraded: queues are available, but some operations are not.".to_owned(),
         Some(Severity::Warning) => "Degraded: queues are available, with reduced redundancy.".to_owned(),
         Some(Severity::Info) | None => "Healthy: all queues, processes and replicas are available.".to_owned(),
     }
+}
+
+fn unavailable(queues: u64) -> String {
+    let verb = if queues == 1 { "is" } else { "are" };
+    format!("{} {verb} unavailable for writes.", counted(queues, "queue"))
 }
 
 fn advice(severity: Severity, description: String, remedy: impl Into<String>) -> Advice {
@@ -93,8 +96,8 @@ fn check_group(group: &RaftGroup) -> Vec<Advice> {
             .map(|member| member.node.as_str())
             .collect();
         let what = format!(
-            "Raft group {name} has no leader: its {} queues are unavailable for writes.",
-            count(group.open_queues)
+            "Raft group {name} has no leader: its {}",
+            unavailable(group.open_queues)
         );
         let what = match group.quorum_lost {
             true => format!("Quorum lost. {what}"),

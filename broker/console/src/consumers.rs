@@ -11,7 +11,7 @@ use maud::{Markup, html};
 
 use super::actions::{self, DeleteOffsets, LimitDelivery, ResetOffsets};
 use super::history_charts::TimeRange;
-use super::humanize::{count, span};
+use super::humanize::{count, counted, span};
 use super::labels::delivery_limit;
 use super::layout::{Page, PageResult};
 use super::links;
@@ -35,9 +35,18 @@ pub async fn list(broker: Arc<Broker>, QueryParams(query): QueryParams<ListQuery
     }))
 }
 
-/// Returns the total lag of a consumer group, in messages.
+/// Returns the lag of a consumer group in the queues that could be counted, in messages.
 pub fn lag(group: &ConsumerGroup) -> i64 {
     group.queues.iter().map(|queue| queue.lag).sum()
+}
+
+/// Formats the lag in some or all queues of a consumer group.
+fn shown_lag(group: &ConsumerGroup, lag: i64) -> String {
+    match (group.lag, lag) {
+        (Some(_), _) => count(lag),
+        (None, 0) => "unknown".to_owned(),
+        (None, _) => format!("at least {}", count(lag)),
+    }
 }
 
 fn oldest_ms(queues: &[ConsumerQueue]) -> i64 {
@@ -55,7 +64,7 @@ pub fn table(groups: &[ConsumerGroup]) -> Markup {
                     @if group.members.is_empty() && lag(group) > 0 { span.state.weak { "none" } }
                     @else { (count(group.members.len() as u64)) }
                 }
-                td.number { (count(lag(group))) }
+                td.number { (shown_lag(group, lag(group))) }
                 td { @if lag(group) > 0 { (span(oldest_ms(&group.queues))) } }
             }
         }
@@ -88,7 +97,7 @@ pub async fn one(
                 tr {
                     th scope="row" { (links::topic(topic)) }
                     td.number { (count(*queues)) }
-                    td.number { (count(*lag)) }
+                    td.number { (shown_lag(&group, *lag)) }
                     td {
                         (actions::link::<ResetOffsets>("Reset offsets", &[("group", &name), ("topic", topic)]))
                         @if !topic.starts_with(flotilla_api::names::RETRY_PREFIX) && group.subscriptions.iter().all(|wanted| wanted.topic != *topic) {
@@ -109,8 +118,9 @@ pub async fn one(
                 @if group.lag.is_none() && all_lag == 0 { "The lag is unknown, because not all queues could be counted." }
                 @else if all_lag == 0 && group.broadcasting { "The lag is unknown: the group broadcasts, so each member stores its own offsets." }
                 @else if all_lag == 0 { "No lag: all messages in these queues have been consumed." }
-                @else if oldest == 0 { (count(all_lag)) " messages behind." }
-                @else { (count(all_lag)) " messages behind; the oldest has waited " (span(oldest)) "." }
+                @else if group.lag.is_none() { "At least " (counted(all_lag, "message")) " behind; not all queues could be counted." }
+                @else if oldest == 0 { (counted(all_lag, "message")) " behind." }
+                @else { (counted(all_lag, "message")) " behind; the oldest has waited " (span(oldest)) "." }
                 @if group.members.is_empty() { " No consumers are connected." }
             }
             @if group.subscriptions_differ == Some(true) {
@@ -125,7 +135,7 @@ pub async fn one(
                      instanceName."
                 }
             }
-            @if pending > 0 { p.hint { "An offset reset is pending in " (count(pending as u64)) " queues: their consumers have not adopted it yet." } }
+            @if pending > 0 { p.hint { "An offset reset is pending in " (counted(pending as u64, "queue")) ": the consumers have not adopted it yet." } }
             @for warning in &group.warnings { p.problem { "Warning: " (text(warning)) "." } }
             (last_hour)
             p { "Delivery limit: " (delivery_limit(group.settings.limits.unwrap_or_default())) "." }

@@ -14,7 +14,7 @@ use flotilla_request_handlers::consumer_stats;
 use flotilla_state::Gaps;
 use maud::{Markup, html};
 
-use super::humanize::count;
+use super::humanize::counted;
 use super::links;
 use super::list::table;
 use super::text::text;
@@ -165,7 +165,7 @@ pub fn render((readers, all): &(Vec<GroupConsumption>, usize)) -> Markup {
         h2 { "Consumption status" }
         @if readers.is_empty() { p.empty { "No consumer group reads this topic." } }
         @else { (table("Consumer groups", &["Consumer group", "State", "Retries"], &rows)) }
-        @if *all > readers.len() { p { "And " (all - readers.len()) " more consumer groups." } }
+        @if *all > readers.len() { p { "And " (counted((all - readers.len()) as u64, "more consumer group")) "." } }
     }
 }
 
@@ -176,7 +176,7 @@ fn render_state(state: &ConsumptionState) -> Markup {
         ConsumptionState::Pending(0) => ("open", "pending: at the consumer offset".to_owned()),
         ConsumptionState::Pending(before) => (
             "open",
-            format!("pending: {} messages past the consumer offset", count(*before)),
+            format!("pending: {} past the consumer offset", counted(*before, "message")),
         ),
         ConsumptionState::WillFilterOut => ("open", "will be filtered out".to_owned()),
         ConsumptionState::Offline => ("weak", "pending: no consumer is connected".to_owned()),
@@ -190,7 +190,7 @@ fn render_state(state: &ConsumptionState) -> Markup {
 fn retries(reader: &GroupConsumption) -> Markup {
     html! {
         @if let Some((times, newest)) = &reader.retries {
-            a href=(links::message_address(newest)) { (times) " times" }
+            a href=(links::message_address(newest)) { (counted(*times as u64, "time")) }
         }
         @if reader.is_dead_lettered {
             " " span.state.weak { "dead-lettered" } " " a href=(links::dead_letters_address(&reader.group.name)) { "Dead letters" }

@@ -9,7 +9,7 @@ use flotilla_http::raft_groups;
 use maud::{Markup, html};
 
 use super::actions::{self, Drain, ReopenGroup, TransferLeadership};
-use super::humanize::{count, size, timestamp};
+use super::humanize::{count, message_rate, size, timestamp};
 use super::labels::{leader, role};
 use super::layout::{Page, PageResult};
 use super::links;
@@ -55,7 +55,7 @@ fn row(group: &RaftGroup) -> Markup {
                 @else { span.state.weak { (healthy) " of " (group.members.len()) } }
             }
             td.number { (count(group.open_queues)) }
-            td.number { (group.rate.map_or("–".to_owned(), |rate| count(rate.messages))) }
+            td.number { (group.rate.map_or("–".to_owned(), message_rate)) }
             td.number { (group.rate.map_or("–".to_owned(), |rate| size(rate.bytes))) }
             td.number { (size(group.commitlog.bytes)) }
             td.number { (group.waiting.map_or("–".to_owned(), |waiting| count(waiting.messages))) }

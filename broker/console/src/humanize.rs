@@ -1,5 +1,6 @@
 //! Formats numbers, sizes and times for display.
 
+use flotilla_api::http::Rate;
 use maud::{Markup, html};
 use time::{Date, OffsetDateTime, Time};
 
@@ -23,6 +24,20 @@ pub fn count(number: impl Into<i128>) -> String {
         text.push(digit);
     }
     text
+}
+
+/// Formats a number of things, such as `1 queue` or `2 queues`. The plural of `noun` must end in `s`.
+pub fn counted(number: impl Into<i128>, noun: &str) -> String {
+    let number = number.into();
+    format!("{} {noun}{}", count(number), if number == 1 { "" } else { "s" })
+}
+
+/// Formats the messages per second of a rate.
+pub fn message_rate(rate: Rate) -> String {
+    match rate.shown_messages() {
+        few if few < 1_000.0 => few.to_string(),
+        many => count(many as u64),
+    }
 }
 
 /// Formats a byte count in binary units.
@@ -53,8 +68,7 @@ pub fn duration(ms: u64) -> String {
     ];
     let exact = units.into_iter().find(|(unit, _)| ms.is_multiple_of(*unit));
     let (unit, name) = exact.unwrap_or((1, "millisecond"));
-    let plural = if ms == unit { "" } else { "s" };
-    format!("{} {name}{plural}", count(ms / unit))
+    counted(ms / unit, name)
 }
 
 /// Renders Unix milliseconds as a UTC timestamp.
@@ -110,6 +124,14 @@ mod tests {
         assert_eq!(
             [0, 59_999, 3_600_000, 200_000_000].map(span),
             ["0 ms", "59 s", "1 h", "2 d"]
+        );
+        assert_eq!(
+            [0, 1, 2].map(|number| counted(number, "queue")),
+            ["0 queues", "1 queue", "2 queues"]
+        );
+        assert_eq!(
+            [0.0, 0.417, 12.3, 1_234.5].map(|messages| message_rate(Rate::per_second(messages, 0.0))),
+            ["0", "0.42", "12", "1,235"]
         );
         let shown = timestamp(1_700_000_000_123).into_string();
         assert!(shown.contains("2023-11-14 22:13:20.123 UTC"), "{shown}");

@@ -4,7 +4,7 @@ use flotilla_api::http::{Decision, DeliveryLimits, Role, Rule, TopicType};
 use flotilla_config::parse_duration;
 use maud::{Markup, html};
 
-use super::humanize::{count, duration};
+use super::humanize::{counted, duration};
 use super::text::text;
 
 /// Actions as rules name them, with their labels.
@@ -60,11 +60,14 @@ pub fn retention_time(time: Option<&str>, default_ms: Option<u64>) -> String {
 
 /// Returns the label of a consumer group's delivery limits.
 pub fn delivery_limit(limits: DeliveryLimits) -> String {
-    match (limits.messages.map(count), limits.bytes.map(count)) {
+    match (
+        limits.messages.map(|messages| counted(messages, "message")),
+        limits.bytes.map(|bytes| counted(bytes, "byte")),
+    ) {
         (None, None) => "none".to_owned(),
-        (Some(messages), None) => format!("{messages} messages per second"),
-        (None, Some(bytes)) => format!("{bytes} bytes per second"),
-        (Some(messages), Some(bytes)) => format!("{messages} messages and {bytes} bytes per second"),
+        (Some(messages), None) => format!("{messages} per second"),
+        (None, Some(bytes)) => format!("{bytes} per second"),
+        (Some(messages), Some(bytes)) => format!("{messages} and {bytes} per second"),
     }
 }
 

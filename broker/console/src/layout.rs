@@ -90,7 +90,11 @@ fn problem_page(problem: &Problem) -> Page {
     let title = match status {
         StatusCode::NOT_FOUND => "Not found".to_owned(),
         StatusCode::SERVICE_UNAVAILABLE => "Temporarily unavailable".to_owned(),
-        _ => format!("Error: {}", problem.document.title),
+        // The API has no title of its own for several statuses.
+        _ => format!(
+            "Error: {}",
+            status.canonical_reason().unwrap_or("request failed").to_lowercase()
+        ),
     };
     Page {
         status,
@@ -148,7 +152,7 @@ fn render_layout(broker: Option<&Arc<Broker>>, page: &Page, stale: bool) -> Mark
                     h1 { (text(&page.title)) }
                     @if stale {
                         p.problem role="status" {
-                            "No leader is reachable. This page shows the responding node's local data, which may be stale."
+                            "A leader is unreachable. Its data on this page may be stale or missing."
                         }
                     }
                     (page.body)
@@ -159,5 +163,16 @@ fn render_layout(broker: Option<&Arc<Broker>>, page: &Page, stale: bool) -> Mark
                 }
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn error_page_is_titled_by_its_status() {
+        let page = problem_page(&Problem::new(StatusCode::FORBIDDEN, "refused"));
+        assert_eq!(page.title, "Error: forbidden");
     }
 }

@@ -10,6 +10,7 @@ use flotilla_api::http::{KeyPath, KeyQuery, Message, MessageQuery, Messages, Que
 use flotilla_cluster_view::Broker;
 use flotilla_http::admission::Principal;
 use flotilla_http::input::QueryParams;
+use flotilla_http::messages_by_key::{self, KeyFilter, KeyedMessages};
 use flotilla_http::messages_by_time::{self, MergedMessages, TimeOrder};
 use flotilla_http::problem::Problem;
 use flotilla_http::response::ReadResult;
@@ -20,7 +21,7 @@ use serde::Deserialize;
 
 use super::actions::{non_empty, number};
 use super::body::{self, View};
-use super::humanize::{count, parse_timestamp, size, timestamp};
+use super::humanize::{count, counted, parse_timestamp, size, timestamp};
 use super::layout::{Page, PageResult, problem_body};
 use super::links;
 use super::links::MESSAGES;
@@ -30,6 +31,8 @@ use super::{consumption, encoded, trace};
 
 /// Messages per page. Each is fetched with its body.
 const MESSAGES_MAX: usize = 20;
+/// Messages per page of a search by key.
+const KEY_MESSAGES_MAX: usize = 100;
 /// Number of body bytes shown in a list.
 const PREVIEW_BYTES: usize = 100;
 
@@ -43,6 +46,8 @@ pub struct Search {
     /// A `datetime-local` value in UTC.
     time: String,
     key: String,
+    /// The latest store time of a search by key, in Unix milliseconds. The link to the next page sets it.
+    until: Option<i64>,
     id: String,
     /// How the body is shown.
     view: Option<View>,
@@ -55,6 +60,7 @@ enum SearchResult {
     /// Consecutive messages of a queue, with the queue and the start offset of the previous page.
     Range(Vec<Message>, u32, Option<i64>),
     Several(Vec<Message>),
+    ByKey(KeyedMessages),
     ByTime(MergedMessages),
 }
 
@@ -146,8 +152,16 @@ async fn find(
         let latest = keys::get(broker, KeyPath { topic, key }, KeyQuery { queue }).await?;
         return Ok(latest.map(|message| SearchResult::One(Box::new(message))));
     }
-    if key.is_some() {
-        return Ok(messages::find(broker, MessageQuery { key, ..query }).await?.map(found));
+    if let Some(key) = &key {
+        let filter = KeyFilter {
+            topic: &topic,
+            key,
+            queue,
+            since: None,
+            until: search.until,
+        };
+        let found = messages_by_key::find(broker, filter, KEY_MESSAGES_MAX).await?;
+        return Ok(found.map(SearchResult::ByKey));
     }
     let Some(queue) = queue else {
         return by_time(broker, &topic, None, TimeOrder::NewestFirst).await;
@@ -229,11 +243,12 @@ fn render_result(search: &Search, found: &SearchResult, delivery: &Markup) -> Ma
             SearchResult::Nothing => {},
             SearchResult::One(message) => (one(search, message, delivery)),
             SearchResult::Several(messages) => (several(messages)),
+            SearchResult::ByKey(found) => (by_key(search, found)),
             SearchResult::ByTime(merged) => {
                 (several(&merged.messages))
                 @if merged.has_more { p { "There are more messages. Change the start time, or open a message and browse its queue." } }
                 @if merged.queues_skipped > 0 {
-                    p { "Skipped " (count(merged.queues_skipped as u64)) " non-empty queues. Enter a queue to search it." }
+                    p { "Skipped " (counted(merged.queues_skipped as u64, "non-empty queue")) ". Enter a queue to search it." }
                 }
             },
             SearchResult::Range(messages, queue, older) => {
@@ -247,6 +262,33 @@ fn render_result(search: &Search, found: &SearchResult, delivery: &Markup) -> Ma
                     }
                 }
             },
+        }
+    }
+}
+
+/// Renders the messages with a key, what is missing, and the link to older ones.
+fn by_key(search: &Search, found: &KeyedMessages) -> Markup {
+    let times = found.messages.first().zip(found.messages.last());
+    let times = times.map(|(first, last)| (first.stored_at, last.stored_at));
+    let [topic, key, queue] = [&search.topic, &search.key, &search.queue].map(|field| encoded(field.trim()));
+    html! {
+        (several(&found.messages))
+        @if found.lacks_groups { p { "The list is incomplete, because a Raft group could not be searched." } }
+        @if found.lacks_tiered {
+            p { "Not all tiered messages were searched. Search a time range with " code { "flotilla message find" } "." }
+        }
+        @if found.has_more {
+            p { "There are more messages with this key." }
+            @if let Some((newest, oldest)) = times {
+                // The next page repeats the last millisecond, unless that would be the same page.
+                @let until = oldest - i64::from(newest == oldest);
+                @if until < oldest {
+                    p { "The next page skips any others of this millisecond. Open a message and browse its queue to see them." }
+                }
+                nav.pager aria-label="Pagination" {
+                    a rel="next" href=(format!("{MESSAGES}?topic={topic}&key={key}&queue={queue}&until={until}")) { "Older →" }
+                }
+            }
         }
     }
 }

@@ -9,7 +9,7 @@ use flotilla_http::response::ReadResult;
 use maud::html;
 
 use super::actions::{self, MoveQueue, Rebalance};
-use super::humanize::count;
+use super::humanize::counted;
 use super::layout::{Page, PageResult};
 use super::links;
 use super::list::ListQuery;
@@ -23,7 +23,7 @@ pub async fn list(broker: Arc<Broker>, QueryParams(query): QueryParams<ListQuery
     let (shown, all) = query.rows(all, |one| &one.topic);
     let body = html! {
         p.health.(if running > 0 { "open" } else { "well" }) {
-            @if running > 0 { (count(running as u64)) " queues are moving to another Raft group." }
+            @if running > 0 { "Moving " (counted(running as u64, "queue")) " to another Raft group." }
             @else { "No queues are moving." }
         }
         p {

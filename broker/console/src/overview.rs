@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use flotilla_api::http::ConsumerGroup;
+use flotilla_api::http::{ConsumerGroup, Rate};
 use flotilla_cluster_view::Broker;
 use flotilla_http::input::QueryParams;
 use flotilla_http::response::ReadResult;
@@ -11,28 +11,22 @@ use maud::{Markup, html};
 
 use super::advice::{self, Advice, Severity};
 use super::history_charts::{self, TimeRange};
-use super::humanize::{count, size};
+use super::humanize::{count, counted, message_rate, size};
 use super::layout::{Page, PageResult};
 use super::text::text;
 use super::{consumers, links, placement};
 
 /// Maximum number of problems shown. A network failure can cause one per replica.
 const ADVICE_MAX: usize = 20;
-/// With more consumer groups than this, lag is shown only on their own pages.
-const CONSUMER_GROUPS_MAX: usize = 50;
+/// Maximum number of consumer groups whose lag is compared. Each refresh reads all their queues.
+const CONSUMER_GROUPS_MAX: usize = 5_000;
 /// Maximum number of lagging consumer groups shown.
 const BACKLOGS_MAX: usize = 5;
 
 pub async fn show(broker: Arc<Broker>, QueryParams(reach): QueryParams<TimeRange>) -> PageResult {
-    let known = broker.metadata.read(|metadata| metadata.subscription_groups.len());
-    let described = if known > CONSUMER_GROUPS_MAX {
-        0
-    } else {
-        CONSUMER_GROUPS_MAX
-    };
     let (cluster, consumers, charts) = tokio::join!(
         cluster::cluster(&broker),
-        consumer_groups::page(&broker, "", 0, described),
+        consumer_groups::page(&broker, "", 0, CONSUMER_GROUPS_MAX),
         history_charts::cluster(&broker, reach)
     );
     let stale = cluster.stale || consumers.stale;
@@ -40,7 +34,7 @@ pub async fn show(broker: Arc<Broker>, QueryParams(reach): QueryParams<TimeRange
     let (consumer_groups, all_consumer_groups) = consumers.value;
     let (_, all_topics) = topics::page(&broker, "", 0, 0);
     let advice = advice::diagnose(&cluster);
-    let rates = || cluster.groups.iter().filter_map(|group| group.rate);
+    let rate: Rate = cluster.groups.iter().filter_map(|group| group.rate).sum();
     let alive = cluster.nodes.iter().filter(|node| node.alive).count();
     let log_bytes = cluster.groups.iter().map(|group| group.commitlog.bytes).sum();
     let waiting: u64 = cluster
@@ -58,16 +52,8 @@ pub async fn show(broker: Arc<Broker>, QueryParams(reach): QueryParams<TimeRange
         (links::RAFT_GROUPS, "Raft groups", count(cluster.groups.len() as u64)),
         (links::TOPICS, "Topics", count(all_topics as u64)),
         (links::CONSUMERS, "Consumer groups", count(all_consumer_groups as u64)),
-        (
-            links::RAFT_GROUPS,
-            "Messages in",
-            format!("{}/s", count(rates().map(|rate| rate.messages).sum::<u64>())),
-        ),
-        (
-            links::RAFT_GROUPS,
-            "Bytes in",
-            format!("{}/s", size(rates().map(|rate| rate.bytes).sum())),
-        ),
+        (links::RAFT_GROUPS, "Messages in", format!("{}/s", message_rate(rate))),
+        (links::RAFT_GROUPS, "Bytes in", format!("{}/s", size(rate.bytes))),
         (links::RAFT_GROUPS, "Log size, one replica", size(log_bytes)),
         (links::RAFT_GROUPS, "Waiting messages", count(waiting)),
     ];
@@ -78,7 +64,7 @@ pub async fn show(broker: Arc<Broker>, QueryParams(reach): QueryParams<TimeRange
         }
         @if all_topics == 0 { (first_steps()) } @else { (charts) }
         (placement::grid(&cluster.nodes, &cluster.groups))
-        @if all_consumer_groups <= described { (backlogs(consumer_groups)) }
+        (backlogs(consumer_groups, all_consumer_groups))
     };
     Ok(ReadResult {
         value: Page::live("/", "Overview", body),
@@ -125,17 +111,47 @@ fn first_steps() -> Markup {
     }
 }
 
-/// Renders the consumer groups with the highest lag.
-fn backlogs(mut groups: Vec<ConsumerGroup>) -> Markup {
+/// Renders the consumer groups with the highest lag. `all` also counts those that are not in `groups`.
+fn backlogs(mut groups: Vec<ConsumerGroup>, all: usize) -> Markup {
+    let compared = groups.len();
+    let unknown = groups.iter().filter(|group| group.lag.is_none()).count();
     groups.retain(|group| consumers::lag(group) > 0);
     groups.sort_by_key(|group| std::cmp::Reverse(consumers::lag(group)));
     groups.truncate(BACKLOGS_MAX);
     html! {
-        @if !groups.is_empty() {
+        @if !groups.is_empty() || unknown > 0 || all > compared {
             section aria-labelledby="backlog" {
                 h2 #backlog { "Highest consumer lag" }
-                (consumers::table(&groups))
+                @if !groups.is_empty() { (consumers::table(&groups)) }
+                @if unknown > 0 {
+                    p.hint { "Not all queues could be counted for " (counted(unknown as u64, "consumer group")) "." }
+                }
+                @if all > compared {
+                    p.hint {
+                        "Only the first " (count(compared as u64)) " of " (count(all as u64)) " consumer groups were compared. "
+                        "The metric " code { "flotilla_consumer_lag" } " also covers the others."
+                    }
+                }
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn backlogs_say_what_they_leave_out() {
+        let shown = |lag, all| {
+            let group = ConsumerGroup {
+                lag,
+                ..ConsumerGroup::default()
+            };
+            backlogs(vec![group], all).into_string()
+        };
+        assert_eq!(shown(Some(0), 1), "");
+        assert!(shown(Some(0), 2).contains("Only the first 1 of 2"));
+        assert!(shown(None, 1).contains("counted for 1 consumer group."));
     }
 }

@@ -3,7 +3,7 @@
 use flotilla_api::http::{Member, Node, RaftGroup, Role};
 use maud::{Markup, html};
 
-use super::humanize::{count, size};
+use super::humanize::{count, message_rate, size};
 use super::labels::role;
 use super::{links, node};
 
@@ -71,7 +71,7 @@ fn row(group: &RaftGroup, nodes: &[&Node]) -> Markup {
                 @else if group.draining { " " span.state.open { "draining" } }
             }
             td.number { (count(group.open_queues)) }
-            td.number { (group.rate.map_or("–".to_owned(), |rate| count(rate.messages))) }
+            td.number { (group.rate.map_or("–".to_owned(), message_rate)) }
             @for column in nodes {
                 td.node.down[!column.alive] {
                     @for member in group.members.iter().filter(|member| member.node == column.node) { (replica(member)) }

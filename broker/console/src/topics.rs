@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use flotilla_api::http::{Queue, Topic, TopicPath};
+use flotilla_api::http::{Queue, Rate, Topic, TopicPath};
 use flotilla_cluster_view::Broker;
 use flotilla_http::input::{PathParams, QueryParams};
 use flotilla_http::response::ReadResult;
@@ -11,7 +11,7 @@ use maud::{Markup, html};
 
 use super::actions::{self, CreateTopic};
 use super::history_charts::TimeRange;
-use super::humanize::{count, size};
+use super::humanize::{count, counted, message_rate, size};
 use super::labels::{leader, retention_time, topic_kind};
 use super::layout::{Page, PageResult};
 use super::links;
@@ -72,9 +72,8 @@ pub async fn one(
     let queues = queues?;
     Ok(queues.map(|queues| {
         let messages: i64 = queues.queues.iter().map(|queue| queue.messages).sum();
-        let rates = || queues.queues.iter().filter_map(|queue| queue.rate);
-        let messages_in = count(rates().map(|rate| rate.messages).sum::<u64>());
-        let bytes_in = size(rates().map(|rate| rate.bytes).sum());
+        let rate: Rate = queues.queues.iter().filter_map(|queue| queue.rate).sum();
+        let (messages_in, bytes_in) = (message_rate(rate), size(rate.bytes));
         let (rows, all) = query.rows(queues.queues, |_| "");
         let columns = ["Queue", "#Messages", "#Start offset", "#End offset", "#Messages/s", "Raft group", "Leader", "Segments"];
         let own = page_url("topics", &name);
@@ -87,7 +86,7 @@ pub async fn one(
                 div { dt { "Retention" } dd { (retention(&topic, broker.default_retention_ms())) } }
                 div { dt { "Permissions" } dd { (match topic.perm { 6 => "read and write", 4 => "read only", 2 => "write only", _ => "none" }) } }
                 @if topic.unique_keys > 0 {
-                    div { dt { "Deduplication window" } dd { (count(topic.unique_keys)) " keys per queue" } }
+                    div { dt { "Deduplication window" } dd { (counted(topic.unique_keys, "key")) " per queue" } }
                 }
                 @if !topic.pinned.is_empty() {
                     div { dt { "Pinned to" } dd { @for group in &topic.pinned { (links::raft_group(group)) " " } } }
@@ -130,7 +129,7 @@ fn queue_row(topic: &str, queue: &Queue) -> Markup {
             }
             td.number { (count(queue.min_offset)) }
             td.number { (count(queue.max_offset)) }
-            td.number { (queue.rate.map_or("–".to_owned(), |rate| count(rate.messages))) }
+            td.number { (queue.rate.map_or("–".to_owned(), message_rate)) }
             td { (links::raft_group(&queue.group)) }
             td { (leader(queue.leader.as_deref())) }
             td.segments { (segment_bar::draw(queue)) }

@@ -85,16 +85,43 @@ pub async fn select(
         (Some(_), None) => 1,
         (_, max) => max.unwrap_or(DEAD_LETTERS_MAX).clamp(1, DEAD_LETTERS_MAX),
     };
-    let found = find(broker, consumer_group, cursor, max)
+    let mut found = find(broker, consumer_group, cursor, max)
         .await
         .map_err(Problem::refused)?;
-    let is_there = |message: &Message| (message.queue, message.offset) == (cursor.queue, cursor.offset);
-    if selection.offset.is_some() && selection.max.is_none() && !found.value.0.first().is_some_and(is_there) {
-        let (queue, offset) = (cursor.queue, cursor.offset);
-        let detail = format!("{consumer_group} has no dead letter at offset {offset} of queue {queue}");
-        return Err(Problem::not_found(detail).refused());
+    let (letters, next) = &mut found.value;
+    // Later dead letters are not the ones that the caller has seen, and may have been resent already.
+    let first = letters.first().map(place_of);
+    if selection.offset.is_some() && first != Some(cursor) {
+        return Err(missing(consumer_group, cursor, first));
+    }
+    // So the cursor must name a dead letter too, and not the end of a queue.
+    if let Some(after) = *next
+        && let Ok(following) = find(broker, consumer_group, after, 1).await
+    {
+        *next = following.value.0.first().map(place_of);
     }
     Ok(found)
+}
+
+fn place_of(letter: &Message) -> DeadLetterPlace {
+    DeadLetterPlace {
+        queue: letter.queue,
+        offset: letter.offset,
+    }
+}
+
+/// The error for a place without a dead letter. `next` is the first one after it.
+fn missing(consumer_group: &str, wanted: DeadLetterPlace, next: Option<DeadLetterPlace>) -> Problem {
+    let DeadLetterPlace { queue, offset } = wanted;
+    let rest = match next {
+        Some(next) if next.queue == queue => {
+            format!("it no longer exists, and the next one is at offset {}", next.offset)
+        }
+        Some(next) => format!("the next one is at offset {} of queue {}", next.offset, next.queue),
+        None => "it has expired or never existed, and none follows".to_owned(),
+    };
+    let detail = format!("{consumer_group} has no dead letter at offset {offset} of queue {queue}: {rest}");
+    Problem::not_found(detail).refused()
 }
 
 fn start_cursor(queue: Option<u32>, offset: Option<i64>) -> DeadLetterPlace {

@@ -31,6 +31,7 @@ pub mod links;
 pub mod load;
 pub mod local_metadata;
 pub mod messages;
+pub mod messages_by_key;
 pub mod messages_by_time;
 pub mod metrics;
 pub mod moves;

@@ -80,7 +80,12 @@ pub async fn find(
     queues.retain(|queue| queue.messages > 0);
     let filled = queues.len();
     // Queues without a leader come last, because they would use up the time limit.
-    queues.sort_by_key(|queue| (queue.leader.is_none(), Reverse(queue.rate.map(|rate| rate.messages))));
+    queues.sort_by_key(|queue| {
+        (
+            queue.leader.is_none(),
+            Reverse(queue.rate.map(|rate| (rate.messages, rate.messages_per_hour))),
+        )
+    });
     queues.truncate(QUEUES_MAX);
     let search = TimeSearch {
         broker,

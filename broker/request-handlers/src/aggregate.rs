@@ -5,6 +5,7 @@
 //! the feature level allows querying other nodes, each node reports only its own part, as in the first release.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -56,6 +57,31 @@ pub async fn from_groups<T: DeserializeOwned>(
 ) -> Result<Vec<T>, Failure> {
     let responses = group_responses(broker, groups, &call, origin).await?;
     responses.iter().map(|body| decode_part(body)).collect()
+}
+
+/// Like [`from_groups`], but leaves out the Raft groups that have no leader and adds them to `leaderless`. Does not wait
+/// again for those that are already in it.
+pub async fn from_led_groups<T: DeserializeOwned>(
+    broker: &Arc<Broker>,
+    mut groups: Vec<u16>,
+    call: GroupCall<'_>,
+    origin: &Origin,
+    leaderless: &mut BTreeMap<u16, Failure>,
+) -> Result<Vec<T>, Failure> {
+    groups.retain(|group| !leaderless.contains_key(group));
+    let calls = groups
+        .iter()
+        .map(|group| group_responses(broker, vec![*group], &call, origin));
+    let calls: Vec<_> = calls.collect();
+    let mut bodies = Vec::new();
+    for (group, response) in groups.into_iter().zip(join_all(calls).await) {
+        match response {
+            Ok(response) => bodies.extend(response),
+            Err(failure) if broker.leaderships.of(group).leader.is_none() => drop(leaderless.insert(group, failure)),
+            Err(failure) => return Err(failure),
+        }
+    }
+    bodies.iter().map(|body| decode_part(body)).collect()
 }
 
 /// Like [`from_groups`], for a tool's request that leaders serve with `leader::partial_response`.

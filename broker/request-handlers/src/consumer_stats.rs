@@ -1,6 +1,6 @@
 //! Reports the progress, connections and subscriptions of consumer and producer groups to admin tools.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use flotilla_api::names::{self, RETRY_PREFIX};
@@ -23,14 +23,15 @@ use crate::node_stats::local_producers;
 use crate::{leaders, route};
 
 /// Handles GET_CONSUME_STATS: a consumer group's lag in each queue, and its consumption rate. Autoscalers add up the lag
-/// that all brokers report, so only one node of a route reports it.
+/// that all brokers report, so only one node of a route reports it. Queues without a leader are left out, as RocketMQ
+/// leaves out those of a dead broker.
 pub async fn consume_stats(
     broker: &Arc<Broker>,
     request: &RemotingCommand,
     origin: &Origin,
 ) -> Result<RemotingCommand, Failure> {
     let header = ConsumeStatsHeader::decode(&request.fields)?;
-    let response = RemotingCommand::response(request, response::SUCCESS);
+    let mut response = RemotingCommand::response(request, response::SUCCESS);
     if !route::reports_lag(broker) {
         return Ok(response.with_body(ConsumeStats::default().to_bytes()));
     }
@@ -41,8 +42,12 @@ pub async fn consume_stats(
     if topics.is_empty() {
         topics.extend(header.topic.filter(|topic| !topic.is_empty()).map(str::to_owned));
     }
+    let mut leaderless = BTreeMap::new();
     if topics.is_empty() {
-        topics = consumed_topics(broker, group, origin).await?;
+        let all = broker.directory.group_numbers();
+        let parts: Vec<Vec<String>> =
+            aggregate::from_led_groups(broker, all, GroupCall::Topics(group), origin, &mut leaderless).await?;
+        topics.extend(parts.into_iter().flatten().collect::<BTreeSet<_>>());
     }
     if !is_listed && let Ok(Some(members)) = members(broker, group, origin).await {
         // As in RocketMQ, a running group has no lag in a topic that it does not subscribe to.
@@ -57,11 +62,18 @@ pub async fn consume_stats(
     let known = topics.iter().filter_map(|topic| broker.directory.topic(topic));
     let owners: BTreeSet<u16> = known.flat_map(|topic| topic.groups()).collect();
     let parts: Vec<Vec<(MessageQueue, OffsetWrapper)>> =
-        aggregate::from_groups(broker, owners.into_iter().collect(), call, origin).await?;
+        aggregate::from_led_groups(broker, owners.into_iter().collect(), call, origin, &mut leaderless).await?;
     let mut stats = ConsumeStats {
         offsets: parts.into_iter().flatten().collect(),
         ..ConsumeStats::default()
     };
+    if let Some(failure) = leaderless.into_values().next() {
+        // An empty response would read as no lag.
+        if stats.offsets.is_empty() {
+            return Err(failure);
+        }
+        response = response.with_remark("queues without a leader are not listed");
+    }
     if route::reports_totals(broker) {
         for topic in &topics {
             let got = broker_stats::cluster_stats(broker, "GROUP_GET_NUMS", &format!("{topic}@{group}")).await;

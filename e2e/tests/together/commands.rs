@@ -128,12 +128,12 @@ fn admin_cli_inspects_and_modifies_a_cluster() {
     });
     let shown = rows("queues shell").into_iter().map(|row| {
         let columns: Vec<&str> = row.split(' ').collect();
-        let numbers: Vec<u64> = columns[5..]
+        let numbers: Vec<f64> = columns[5..]
             .iter()
             .map(|cell| cell.parse().expect("a number"))
             .collect();
         assert!(
-            matches!(numbers[..], [_, _, 0]),
+            matches!(numbers[..], [_, _, 0.0]),
             "two rates and the local offset: {row}"
         );
         columns[..5].join(" ")

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use flotilla_e2e::admin::{EMPTY, SOON, ask, at, found, get, is_problem, one, queues, send, steady_three, topics};
-use flotilla_e2e::command::succeeds;
+use flotilla_e2e::command::{fails, succeeds, succeeds_with_progress};
 use flotilla_e2e::consumer::Consumer;
 use flotilla_e2e::http::{Answer, Http};
 use flotilla_e2e::wait;
@@ -180,6 +180,63 @@ fn finds_by_time(http: &Http) {
     assert!(shown("&time=2999-01-01T00:00").contains("No messages found"));
 }
 
+/// Reported for RocketMQ as apache/rocketmq-dashboard#4185.
+#[test]
+fn search_by_key_says_that_it_is_cut_and_reaches_older_messages() {
+    let cluster = one();
+    let http = cluster.http(0);
+    http.create_topic("orders", 2).expect("topic");
+    let sent = (0..103).map(|number| {
+        // Each has a millisecond of its own.
+        std::thread::sleep(Duration::from_millis(2));
+        let message = json!({ "body": "x", "keys": ["same"], "queue": u32::from(number > 0) });
+        send(&http, "orders", message)["message_id"].clone()
+    });
+    let sent: Vec<Value> = sent.collect();
+    let listed = |more: &str| {
+        let list = found(&http, &format!("topic=orders&key=same{more}"));
+        (
+            list["items"].as_array().expect("items").clone(),
+            list["truncated"] == true,
+        )
+    };
+    let (newest, is_cut) = listed("");
+    assert_eq!((newest.len(), is_cut), (100, true));
+    let until = &newest[99]["stored_at"];
+    let (older, is_cut) = listed(&format!("&until={until}&max=4"));
+    assert_eq!((&older[3]["message_id"], is_cut), (&sent[0], false));
+    assert_eq!(listed("&queue=0"), (older[3..].to_vec(), false));
+
+    let oldest = sent[0].as_str().expect("an id");
+    let first = "/console/messages?topic=orders&key=same";
+    let next = format!("{first}&queue=&until={until}");
+    assert!(links(first, &page(&http, first, 200).text).contains(&next));
+    let last = page(&http, &next, 200).text;
+    assert!(last.contains(oldest) && !last.contains("There are more"), "{last}");
+
+    let find = format!("message find --http {}", at(cluster.nodes()[0].ports.http));
+    let (_, note) = succeeds_with_progress(&format!("{find} --topic orders --key same"), "");
+    assert!(note.ends_with(&format!("--until {until}\n")), "{note}");
+    assert!(succeeds(&format!("{find} --topic orders --key same --until {until}"), "").contains(oldest));
+    fails(&format!("{find} --id ABC"), 1, &["also give the topic"]);
+}
+
+/// Reported for RocketMQ as apache/rocketmq-dashboard#281.
+#[test]
+fn overview_names_the_lagging_one_of_many_consumer_groups() {
+    let cluster = one();
+    let http = cluster.http(0);
+    http.create_topic("orders", 1).expect("topic");
+    for name in (0..60).map(|number| format!("idle{number}")).chain(["late".to_owned()]) {
+        let created = http.put_ok(&format!("/v1/consumer-groups/{name}"), &json!({}));
+        created.expect("a consumer group");
+    }
+    let mut client = cluster.client(0).expect("connect");
+    client.fill("orders", 1, "late", 2, "x").expect("a backlog");
+    let overview = page(&http, "/", 200).text;
+    assert!(overview.contains("/console/consumers/late"), "{overview}");
+}
+
 #[test]
 fn missing_resources_render_an_error_page_and_api_errors_are_unchanged() {
     let cluster = one();
@@ -338,7 +395,7 @@ fn forms_preview_the_action_and_apply_it_on_confirmation() {
     let of_queue = |queues: &Value| queues.as_array()?.iter().find(|one| one["queue"] == 1).cloned();
     let offset = || of_queue(&billing()).expect("the queue")["consumer_offset"].clone();
     let fields = [("group", "billing"), ("topic", "orders"), ("to", "beginning")];
-    let says = "replay 1 messages of <bdi>orders</bdi> and skip 0";
+    let says = "replay 1 message of <bdi>orders</bdi> and skip 0";
     let reset = browser.act("/console/reset-offsets", &fields, says, || assert_eq!(offset(), 1));
     assert_eq!((reset.as_str(), offset()), ("/console/consumers/billing", json!(0)));
 

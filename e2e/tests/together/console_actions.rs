@@ -56,9 +56,9 @@ const DEEDS: [Deed<'static>; 8] = [
         from: "/console/consumers/readers-WAY",
         form: "/console/reset-offsets",
         fields: &[("to", "beginning")],
-        says: "will replay 1 messages of read and skip",
+        says: "will replay 1 message of read and skip",
         last: &[],
-        shows: "1 messages behind",
+        shows: "1 message behind",
     },
     Deed {
         from: "/console/consumers/readers-WAY",
@@ -96,7 +96,7 @@ const DEEDS: [Deed<'static>; 8] = [
         from: "/console/topics/made-by-WAY",
         form: "/console/delete-topic",
         fields: &[],
-        says: "Topic made-by-WAY will be permanently deleted, with 1 messages",
+        says: "Topic made-by-WAY will be permanently deleted, with 1 message",
         last: &[("typed", "made-by-WAY")],
         shows: "Create a topic",
     },
@@ -253,7 +253,7 @@ impl Operator<'_> {
             page,
             "resend-dead-letters",
             &[],
-            "1 dead letters of",
+            "1 dead letter of",
             "Consumption status",
         );
         self.sees("/v1/topics/read/queues", "a copy", |all| {

@@ -4,9 +4,10 @@ use anyhow::{Context as _, Result};
 use flotilla_api::remoting::bodies::{BrokerData, ClusterInfo, TopicRouteData};
 use flotilla_api::remoting::codes::request;
 use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_e2e::admin::{SOON, one, steady_three};
+use flotilla_e2e::admin::{SOON, at, one, steady_three};
 use flotilla_e2e::client::Client;
-use flotilla_e2e::cluster::Cluster;
+use flotilla_e2e::cluster::{Cluster, Shape};
+use flotilla_e2e::command::succeeds_with_progress;
 use flotilla_e2e::consumer::Consumer;
 use flotilla_e2e::wait;
 
@@ -59,6 +60,29 @@ fn the_consume_statistics_of_all_brokers_add_up_to_the_lag() -> Result<()> {
             cluster.kill(0)?;
         }
     }
+    Ok(())
+}
+
+/// Reported for Redpanda as redpanda-data/console#2573.
+#[test]
+fn lag_without_one_raft_group_is_shown_as_partial() -> Result<()> {
+    let mut cluster = Shape::of(3).replicas(1).fixed_replicas().start()?;
+    let http = cluster.http(0);
+    http.create_topic("t", 3)?;
+    cluster.client(0)?.fill("t", 3, "readers", 16, "message")?;
+    http.put_ok("/v1/consumer-groups/readers", &serde_json::json!({}))?;
+    cluster.kill(2)?;
+    wait::until("the queues with a leader are reported", SOON, || {
+        let mut names = Client::connect(cluster.nodes()[0].ports.name_server)?;
+        let info = names.call(RemotingCommand::request(request::GET_BROKER_CLUSTER_INFO))?;
+        let lag = total_lag(ClusterInfo::from_bytes(&info.body)?.brokers.values())?;
+        Ok((lag == 16).then_some(()))
+    })?;
+    let page = http.request("GET", "/console/consumers", None)?.text;
+    assert!(page.contains("at least 16"), "{page}");
+    let list = format!("consumer-group list --http {}", at(cluster.nodes()[0].ports.http));
+    let (table, _) = succeeds_with_progress(&list, "");
+    assert!(table.contains(">=16"), "{table}");
     Ok(())
 }
 

@@ -174,6 +174,44 @@ fn consumer_group_settings_control_retry_count_and_delays() {
     }
 }
 
+/// Reported for RocketMQ as apache/rocketmq-dashboard#4913.
+#[test]
+fn resending_expired_dead_letters_fails_and_resends_no_others() {
+    let mut scene = Scene::new();
+    scene.group("readers", json!({}));
+    let base = "/v1/consumer-groups/readers/dead-letters";
+    let give_up = |scene: &mut Scene| {
+        let message = scene.stored("letter");
+        scene.sends_back("readers", message.position, &[("delayLevel", "-1")]);
+    };
+    let retain = |scene: &Scene, time: &str| {
+        let settings = json!({ "retention": { "time": time } });
+        scene
+            .http
+            .update_topic("%25DLQ%25readers", &settings)
+            .expect("retention");
+    };
+    give_up(&mut scene);
+    retain(&scene, "1s");
+    wait::until("the dead letter expires", SOON, || {
+        Ok((scene.http.get_ok(base)?["items"] == json!([])).then_some(()))
+    })
+    .expect("no dead letters");
+    retain(&scene, "1h");
+    give_up(&mut scene);
+
+    let post = |body: Value| scene.http.post(&format!("{base}/resend"), &body).expect("an answer");
+    let (status, answer) = post(json!({ "offset": 0, "max": 5 }));
+    assert_eq!((status, &answer["outcome"]), (404, &json!("refused")), "{answer}");
+    assert!(answer.to_string().contains("the next one is at offset 1"), "{answer}");
+    // A cursor to the end of the queue would make the next request fail.
+    let (_, answer) = post(json!({ "max": 1 }));
+    assert_eq!(
+        (&answer["items"][0]["offset"], &answer["next"]),
+        (&json!(1), &Value::Null)
+    );
+}
+
 #[test]
 fn dead_letters_are_paginated_and_resent() {
     let mut scene = Scene::new();
@@ -219,6 +257,8 @@ fn dead_letters_are_paginated_and_resent() {
     for (body, status) in [
         (json!({ "offset": 9 }), 404),
         (json!({ "queue": 1, "offset": 0 }), 404),
+        (json!({ "offset": 9, "max": 5 }), 404),
+        (json!({ "queue": 1, "offset": 0, "max": 5 }), 404),
         (json!({ "offset": -1 }), 400),
         (json!({ "max": 0 }), 400),
         (json!({ "other": 1 }), 400),

@@ -164,7 +164,7 @@ impl FormAction for ChangeTopic {
         let wanted = self.settings(&now)?;
         if wanted.queues.is_some_and(|queues| queues < now.queues) {
             let detail = format!(
-                "{} has {} queues; the queue count can only be increased.",
+                "The queue count of {} is {}, and can only be increased.",
                 now.topic, now.queues
             );
             return Err(Problem::conflict(detail));

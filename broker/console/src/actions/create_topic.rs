@@ -14,7 +14,7 @@ use flotilla_http::topics;
 use maud::{Markup, html};
 use serde::Deserialize;
 
-use super::super::humanize::count;
+use super::super::humanize::counted;
 use super::super::labels::{retention_time, topic_kind};
 use super::super::links;
 use super::super::page_url;
@@ -134,8 +134,8 @@ impl FormAction for CreateTopic {
             None => retention_time(time.as_deref(), broker.default_retention_ms()),
         };
         Ok(Preview::new(html! {
-            "Topic " (text(self.topic.trim())) " will be created with " (count(settings.queues.unwrap_or_default()))
-            " queues. Type: " (topic_kind(settings.kind.unwrap_or_default())) ". Retention: "
+            "Topic " (text(self.topic.trim())) " will be created with " (counted(settings.queues.unwrap_or_default(), "queue"))
+            ". Type: " (topic_kind(settings.kind.unwrap_or_default())) ". Retention: "
             (text(&kept)) "."
         }))
     }

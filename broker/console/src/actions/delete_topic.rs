@@ -12,7 +12,7 @@ use flotilla_http::{consumer_groups, topics};
 use maud::{Markup, html};
 use serde::Deserialize;
 
-use super::super::humanize::count;
+use super::super::humanize::{count, counted};
 use super::super::links;
 use super::super::list::{ROWS_MAX, table};
 use super::{FormAction, Preview, field};
@@ -84,7 +84,7 @@ impl FormAction for DeleteTopic {
         Ok(Preview {
             summary: html! {
                 "Topic " (links::topic(name)) " will be permanently deleted, with "
-                @match messages { Some(messages) => { (count(messages)) " messages" }, None => "all its messages" }
+                @match messages { Some(messages) => (counted(messages, "message")), None => "all its messages" }
                 " and its consumer offsets. Clients that use it will fail."
             },
             details: html! {

@@ -13,7 +13,7 @@ use flotilla_http::raft_groups;
 use maud::{Markup, html};
 use serde::Deserialize;
 
-use super::super::humanize::size;
+use super::super::humanize::{counted, size};
 use super::super::links;
 use super::super::list::{ROWS_MAX, table};
 use super::super::page_url;
@@ -72,7 +72,7 @@ impl FormAction for Evacuate {
         };
         Ok(Preview {
             summary: html! {
-                (here.len()) " replicas on " (text(&node.node)) " will be rebuilt on other nodes, which copies " (size(bytes))
+                (counted(here.len() as u64, "replica")) " on " (text(&node.node)) " will be rebuilt on other nodes, which copies " (size(bytes))
                 ". The node can then be shut down. Queues stay available throughout."
             },
             details: html! {

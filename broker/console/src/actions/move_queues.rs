@@ -14,7 +14,7 @@ use maud::{Markup, html};
 use serde::Deserialize;
 use tokio::sync::OnceCell;
 
-use super::super::humanize::count;
+use super::super::humanize::counted;
 use super::super::links;
 use super::super::move_tables;
 use super::super::page_url;
@@ -30,7 +30,7 @@ fn steps(plan: &Moves) -> String {
 fn preview(plan: &Moves, rest: Markup) -> Preview {
     Preview {
         summary: html! {
-            (count(plan.remaining)) " queues will move to another Raft group" (rest) ". No messages are copied: new messages are stored in the target group and existing ones stay where they are. \
+            (counted(plan.remaining, "queue")) " will move to another Raft group" (rest) ". No messages are copied: new messages are stored in the target group and existing ones stay where they are. \
                 Producers pause briefly."
         },
         details: move_tables::plan(plan),
@@ -174,7 +174,7 @@ impl FormAction for Drain {
         let plan = moves::plan_drain(broker, group).await?;
         let rest = html! {
             ", and " (links::raft_group(group)) " will accept no queues until it is reopened"
-            @if plan.pinned > 0 { "; " (count(plan.pinned)) " queues will stay because they are pinned to no other open group" }
+            @if plan.pinned > 0 { "; " (counted(plan.pinned, "queue")) " will stay, being pinned to no other open group" }
             ". It keeps its stored messages until they expire, and its delayed messages, half messages and retries until they are delivered"
         };
         Ok(preview(&plan, rest))

@@ -14,7 +14,7 @@ use flotilla_http::problem::Problem;
 use maud::{Markup, html};
 use serde::Deserialize;
 
-use super::super::humanize::count;
+use super::super::humanize::{count, counted};
 use super::super::links;
 use super::super::list::table;
 use super::super::text::text;
@@ -35,12 +35,10 @@ pub struct ResendDeadLetters {
 
 impl ResendDeadLetters {
     fn request(&self) -> Result<DeadLetterResend, Problem> {
-        // A count of 1 means exactly the dead letter at that offset, never a later one.
-        let max = number("Count", &self.max)?.filter(|max| *max != 1);
         Ok(DeadLetterResend {
             queue: number("Queue", &self.queue)?,
-            offset: Some(number("Offset", &self.offset)?.unwrap_or_default()),
-            max,
+            offset: number("Offset", &self.offset)?,
+            max: number("Count", &self.max)?.or(Some(1)),
             only_group: self.to == "group",
         })
     }
@@ -55,7 +53,7 @@ impl FormAction for ResendDeadLetters {
         html! {
             (field("group", "Consumer group", &self.group, ""))
             (field("queue", "Dead-letter queue", &self.queue, "Leave empty for the first queue."))
-            (field("offset", "Offset", &self.offset, "The offset of the first dead letter."))
+            (field("offset", "Offset", &self.offset, "The offset of the first dead letter. Leave empty for the oldest."))
             (field("max", "Count", &self.max, "Up to 100, starting at that offset. Leave empty for one."))
             (choice("to", "Deliver to", &self.to, &[("topic", "Every consumer group of the original topic"), ("group", "Only this consumer group")]))
         }
@@ -68,9 +66,9 @@ impl FormAction for ResendDeadLetters {
     async fn preview(&self, broker: &Arc<Broker>, principal: &Principal) -> Result<Preview, Problem> {
         let group = self.group.trim();
         let (letters, _) = dead_letters::select(broker, group, self.request()?).await?.value;
-        if letters.is_empty() {
+        let Some(first) = letters.first() else {
             return Err(Problem::not_found(format!("{group} has no dead letters at that position.")).refused());
-        }
+        };
         let mut by_topic: BTreeMap<Option<String>, u32> = BTreeMap::new();
         for letter in &letters {
             *by_topic.entry(dead_letters::original_topic(letter)).or_default() += 1;
@@ -93,7 +91,8 @@ impl FormAction for ResendDeadLetters {
         };
         Ok(Preview {
             summary: html! {
-                (letters.len()) " dead letters of " (text(group))
+                (counted(letters.len() as u64, "dead letter")) " of " (text(group))
+                ", starting at offset " (count(first.offset)) " of queue " (first.queue) ","
                 @if only_group { " will be resent to it as retries." } @else { " will be resent to their original topics as new messages." }
                 " They also remain in the dead-letter queue."
             },

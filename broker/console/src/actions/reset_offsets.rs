@@ -5,15 +5,15 @@ use std::sync::Arc;
 
 use flotilla_access::permissions::PermissionCheck;
 use flotilla_access::{self as access, AccessDenied, Resource};
-use flotilla_api::http::OffsetReset;
+use flotilla_api::http::{OffsetReset, Queue};
 use flotilla_cluster_view::Broker;
 use flotilla_http::admission::Principal;
 use flotilla_http::problem::Problem;
-use flotilla_http::{consumer_groups, offset_reset};
+use flotilla_http::{consumer_groups, offset_reset, topics};
 use maud::{Markup, html};
 use serde::Deserialize;
 
-use super::super::humanize::{count, parse_timestamp};
+use super::super::humanize::{count, counted, parse_timestamp};
 use super::super::links;
 use super::super::list::{ROWS_MAX, table};
 use super::super::page_url;
@@ -46,6 +46,13 @@ impl ResetOffsets {
             timestamp: Some(timestamp),
         })
     }
+}
+
+/// Returns the number of messages that a reset skips, or minus the number that it replays. Without a consumer offset,
+/// all messages of the queue are unread, as they are for the lag.
+fn passed(queue: &Queue, now: Option<i64>, then: i64) -> i64 {
+    let [now, then] = [now.unwrap_or_default(), then].map(|offset| offset.max(queue.min_offset));
+    topics::gaps_of(queue).count(now.min(then)..now.max(then)) * (then - now).signum()
 }
 
 impl FormAction for ResetOffsets {
@@ -84,7 +91,11 @@ impl FormAction for ResetOffsets {
             (target.queue, now, target.offset)
         });
         let steps: Vec<(u32, Option<i64>, i64)> = steps.collect();
-        let moved = || steps.iter().filter_map(|(_, now, then)| Some(then - (*now)?));
+        let queues = topics::queues(broker, &wanted.topic).await?.value.queues;
+        let moved = || {
+            let steps = steps.iter();
+            steps.filter_map(|(queue, now, then)| Some(passed(queues.get(*queue as usize)?, *now, *then)))
+        };
         let replayed: i64 = moved().filter(|step| *step < 0).map(i64::abs).sum();
         let skipped: i64 = moved().filter(|step| *step > 0).sum();
         let rows = html! {
@@ -105,13 +116,13 @@ impl FormAction for ResetOffsets {
                     " will continue every light queue of " (text(&wanted.topic)) " at the new offset of its queue: earlier "
                     "messages are skipped, and later ones are replayed"
                 } @else {
-                    " will replay " (count(replayed)) " messages of " (text(&wanted.topic)) " and skip " (count(skipped))
+                    " will replay " (counted(replayed, "message")) " of " (text(&wanted.topic)) " and skip " (count(skipped))
                 }
                 ". Its consumers can keep running."
             },
             details: html! {
             (table("Queues", &["Queue", "#Current offset", "#New offset"], &rows))
-            @if steps.len() > ROWS_MAX { p { "And " (steps.len() - ROWS_MAX) " more queues." } }
+            @if steps.len() > ROWS_MAX { p { "And " (counted((steps.len() - ROWS_MAX) as u64, "more queue")) "." } }
             },
         })
     }
@@ -120,5 +131,24 @@ impl FormAction for ResetOffsets {
         let name = self.group.trim();
         offset_reset::reset(broker, name, self.request()?).await?;
         Ok(page_url("consumers", name))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Reported for RocketMQ as apache/rocketmq-dashboard#4926.
+    #[test]
+    fn preview_counts_the_retained_messages_with_or_without_an_offset() {
+        let queue = Queue {
+            min_offset: 10,
+            max_offset: 22,
+            ..Queue::default()
+        };
+        assert_eq!(passed(&queue, None, 22), 12);
+        assert_eq!(passed(&queue, None, 10), 0);
+        assert_eq!(passed(&queue, Some(3), 22), 12);
+        assert_eq!(passed(&queue, Some(22), 15), -7);
     }
 }

@@ -14,6 +14,7 @@ use flotilla_http::users;
 use maud::{Markup, html};
 use serde::Deserialize;
 
+use super::super::humanize::counted;
 use super::super::labels::describe_rule;
 use super::super::links;
 use super::super::page_url;
@@ -133,7 +134,7 @@ impl FormAction for DeleteUser {
     async fn preview(&self, broker: &Arc<Broker>, _: &Principal) -> Result<Preview, Problem> {
         let user = users::one(broker, self.user.trim()).map_err(Problem::refused)?;
         Ok(Preview::new(html! {
-            "User " (text(&user.user)) " will be deleted, with its " (user.rules) " rules. Clients that authenticate as this user will be rejected."
+            "User " (text(&user.user)) " will be deleted, with its " (counted(user.rules as u64, "rule")) ". Clients that authenticate as this user will be rejected."
         }))
     }
 

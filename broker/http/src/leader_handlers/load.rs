@@ -22,10 +22,7 @@ pub struct LoadReport {
 
 /// Rounds a rate for the API.
 pub fn to_api_rate(rate: Rate) -> http::Rate {
-    http::Rate {
-        messages: rate.messages.round() as u64,
-        bytes: rate.bytes.round() as u64,
-    }
+    http::Rate::per_second(rate.messages, rate.bytes)
 }
 
 /// Returns the measured rates if the replica has been the leader long enough for them to settle.

@@ -29,6 +29,8 @@ pub const MESSAGES_MAX: usize = 100;
 pub const RESPONSE_BYTES_MAX: usize = 16 << 20;
 /// Maximum total decompressed size of the bodies in a list. Further bodies are returned as stored.
 const LIST_DECOMPRESSED_BYTES_MAX: usize = 16 << 20;
+/// Maximum number of messages with a key that are examined to find those of one queue.
+const QUEUE_CANDIDATES_MAX: usize = 1_024;
 
 /// Returns the message at a position, if the replica has it.
 pub async fn at_position(replica: &Replica, position: i64) -> Result<Option<Message>, Problem> {
@@ -112,9 +114,13 @@ pub async fn by_offset(
 #[serde(untagged)]
 pub enum KeyMatches {
     Complete(Vec<Message>),
-    /// Some tiered messages were not searched.
+    /// Some messages were not searched.
     Partial {
         items: Vec<Message>,
+        /// The search stopped at a limit on its results. Otherwise it omitted tiered messages. Releases before 0.5.0
+        /// neither send nor read it.
+        #[serde(default)]
+        is_cut: bool,
     },
 }
 
@@ -123,21 +129,37 @@ pub async fn with_key(
     replica: &Replica,
     topic: &str,
     key: &str,
-    since: Option<i64>,
+    (since, until): (Option<i64>, Option<i64>),
+    queue: Option<u32>,
     max: usize,
 ) -> Result<KeyMatches, Problem> {
-    let (begin, oldest_first) = (since.unwrap_or(0).max(0), since >= Some(0));
-    let search = Box::pin(replica.find_by_key(topic, key, begin..=i64::MAX, max, oldest_first)).await;
+    let stored = since.unwrap_or(0).max(0)..=until.unwrap_or(i64::MAX);
+    if stored.is_empty() {
+        return Ok(KeyMatches::Complete(Vec::new()));
+    }
+    let oldest_first = since >= Some(0) && until.is_none();
+    let candidates_max = queue.map_or(max, |_| QUEUE_CANDIDATES_MAX);
+    let search = Box::pin(replica.find_by_key(topic, key, stored, candidates_max, oldest_first)).await;
     let KeySearch { found, is_partial } = search.map_err(|error| Failure::storage(&error))?;
-    let located = found.into_iter().map(|found| found.located).collect();
+    let candidates = found.len();
+    let found = found
+        .into_iter()
+        .filter(|found| queue.is_none_or(|queue| queue == found.queue));
+    let mut located: Vec<_> = found.map(|found| found.located).collect();
+    let matches = located.len();
+    located.truncate(max);
     let mut messages = read_located(replica, located, LIST_DECOMPRESSED_BYTES_MAX).await?;
+    let is_cut = candidates >= candidates_max || messages.len() < matches;
     // The index stores hashes, so check the message's actual keys.
     messages.retain(|message| {
         let unique_key = message.properties.get(properties::UNIQUE_KEY);
         message.keys.iter().chain(unique_key).any(|known| known == key)
     });
-    Ok(match is_partial && since.is_some() {
-        true => KeyMatches::Partial { items: messages },
+    Ok(match (is_partial || is_cut) && since.is_some() {
+        true => KeyMatches::Partial {
+            items: messages,
+            is_cut,
+        },
         false => KeyMatches::Complete(messages),
     })
 }

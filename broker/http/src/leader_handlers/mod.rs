@@ -194,9 +194,14 @@ pub(super) async fn serve_read(
             offset,
             max,
         } => to_json::<reads::Place>(messages::by_offset(broker, replica, topic, *queue, *offset, *max).await?),
-        LeaderRead::Key { topic, key, max, since } => {
-            to_json::<reads::Key>(messages::with_key(replica, topic, key, *since, *max).await?)
-        }
+        LeaderRead::Key {
+            topic,
+            key,
+            max,
+            since,
+            until,
+            queue,
+        } => to_json::<reads::Key>(messages::with_key(replica, topic, key, (*since, *until), *queue, *max).await?),
         LeaderRead::LatestValue {
             topic,
             queue,

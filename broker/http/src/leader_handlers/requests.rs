@@ -77,6 +77,12 @@ leader_calls! {
             /// The earliest store time, or -1 for none. Release 0.3.0 neither sends nor reads it, and knows no partial result.
             #[serde(default, skip_serializing_if = "Option::is_none")]
             since: Option<i64>,
+            /// The latest store time. Releases before 0.5.0 ignore it.
+            #[serde(default, skip_serializing_if = "Option::is_none")]
+            until: Option<i64>,
+            /// Only this queue. Releases before 0.5.0 ignore it.
+            #[serde(default, skip_serializing_if = "Option::is_none")]
+            queue: Option<u32>,
         } => KeyMatches,
         /// The latest message of a key in one segment of a compacted topic.
         LatestValue {
@@ -134,6 +140,8 @@ mod tests {
                     key: "k".to_owned(),
                     max: 3,
                     since: None,
+                    until: None,
+                    queue: None,
                 }),
                 json!({ "part": "key", "topic": "T", "key": "k", "max": 3 }),
             ),
