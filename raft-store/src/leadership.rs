@@ -23,12 +23,14 @@ use tokio::sync::{mpsc, watch};
 use crate::apply::Applier;
 pub use crate::deprecated::leadership::*;
 use crate::disk::Disk;
-use crate::network::quiet::HeartbeatGate;
+use crate::network::quiet::{HeartbeatGate, ReplicationStall};
 use crate::state_machine::StateMachine;
 use crate::type_config::Types;
 
 /// How many times per timeout a leader checks that it still reaches a quorum.
 const CHECKS_PER_TIMEOUT: u32 = 4;
+/// A follower counts as responsive for this many timeouts, which is longer than a pause of the heartbeats.
+const RESPONSIVE_TIMEOUTS: u32 = 4;
 /// A follower rechecks this long after the timeout for its leader has expired.
 const TIMEOUT_SLACK: Duration = Duration::from_millis(1);
 
@@ -165,6 +167,7 @@ async fn watch_leadership<Rt: AsyncRuntime, D: Disk, S: StateMachine>(
     let mut led: Option<(u64, Rt::Instant)> = None;
     // The followed leader, its term, and since when.
     let mut followed: Option<(u64, u64, Rt::Instant)> = None;
+    let (mut stall, mut was_stalled) = (ReplicationStall::new(), false);
     // The state machine may be busy for a long time, which must not delay leadership updates.
     let (changes, receiver) = mpsc::unbounded_channel();
     drop(Rt::spawn(notify_state_machine(raft.clone(), receiver)));
@@ -195,7 +198,16 @@ async fn watch_leadership<Rt: AsyncRuntime, D: Disk, S: StateMachine>(
             _ => None,
         };
         let alone = confirmed.is_some_and(|at| at.elapsed() > timeout);
-        quiet.set_quorum_lost(is_leader && alone);
+        let (last, followers) = replication_progress(&raft, is_leader, RESPONSIVE_TIMEOUTS * timeout);
+        let is_stalled = stall.observe(last, &followers, Rt::Instant::now());
+        if is_stalled && !was_stalled {
+            tracing::warn!(
+                term,
+                "no follower receives the leader's entries; giving way; check the network and its MTU"
+            );
+        }
+        was_stalled = is_stalled;
+        quiet.set_quorum_lost(is_leader && alone || is_stalled);
         if unconfirmed.swap(alone, Ordering::Relaxed) != alone {
             let leader = names.of(metrics.current_leader);
             let change = match (alone, is_leader) {
@@ -302,6 +314,29 @@ fn last_quorum_contact<Rt: AsyncRuntime, D: Disk, S: StateMachine>(
 ) -> Rt::Instant {
     let acknowledged = raft.metrics().borrow_watched().last_quorum_acked;
     acknowledged.map_or(since, |at| at.into_inner().max(since))
+}
+
+/// Returns the last log index of this replica and, if it leads, of each other voter that has responded `within` this time. It returns
+/// no followers unless they could elect another leader.
+fn replication_progress<Rt: AsyncRuntime, D: Disk, S: StateMachine>(
+    raft: &Engine<Rt, D, S>,
+    is_leader: bool,
+    within: Duration,
+) -> (u64, Vec<u64>) {
+    let metrics = raft.metrics();
+    let metrics = metrics.borrow_watched();
+    let matched = |id| {
+        let responded = metrics.heartbeat.as_ref()?.get(&id)?.as_ref()?;
+        let matched = metrics.replication.as_ref()?.get(&id)?;
+        (responded.elapsed() < within).then(|| matched.map_or(0, |id| id.index))
+    };
+    let voters = || metrics.membership_config.membership().voter_ids();
+    let others = voters().filter(|id| is_leader && *id != metrics.id);
+    let mut followers: Vec<u64> = others.filter_map(matched).collect();
+    if 2 * followers.len() <= voters().count() {
+        followers.clear();
+    }
+    (metrics.last_log_index.unwrap_or_default(), followers)
 }
 
 /// Notifies the state machine of every leadership change, in order.

@@ -33,6 +33,7 @@ use crate::network::pipeline::{
     self, AppendOutcome, Connection, Followers, decode_appended, network_error, unreachable,
 };
 use crate::network::quiet::HeartbeatGate;
+use crate::network::response_timeout::ResponseTimeout;
 use crate::network::version;
 use crate::snapshot::SnapshotFiles;
 use crate::transport::{CONNECT_MAX, FrameReceiver, FrameSender, Purpose, Transport};
@@ -81,6 +82,7 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, R: Send + Sync + 'static> RaftClie
             node: node.node.clone(),
             purpose,
             idle: Arc::new(Mutex::new(None)),
+            timeout: Arc::default(),
             heartbeat: self.heartbeat,
             heartbeats: HeartbeatConnection::default(),
             followers: self.followers.clone(),
@@ -116,6 +118,7 @@ pub struct RaftClient<Rt: AsyncRuntime, D: Disk, T: Transport, R: Send + Sync + 
     node: String,
     purpose: Purpose,
     idle: Arc<Mutex<Option<Connection<T>>>>,
+    timeout: Arc<Mutex<ResponseTimeout>>,
     heartbeat: Duration,
     heartbeats: HeartbeatConnection,
     followers: Arc<Followers<Rt, R>>,
@@ -226,6 +229,7 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, R: Send + Sync + 'static> RaftNetw
                 input,
                 connection,
                 self.idle.clone(),
+                self.timeout.clone(),
                 self.followers.clone(),
                 self.replica,
             ))

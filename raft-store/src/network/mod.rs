@@ -15,6 +15,7 @@ pub mod pipeline;
 pub mod quiet;
 pub mod records;
 pub mod refills;
+mod response_timeout;
 pub mod room;
 pub mod server;
 mod trailing;

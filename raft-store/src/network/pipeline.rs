@@ -13,7 +13,7 @@ use futures_util::stream::{BoxStream, Peekable};
 use futures_util::{Stream, StreamExt, stream};
 use openraft::errors::{NetworkError, RPCError, Unreachable};
 use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, CommitProgress};
-use openraft::{AnyError, AsyncRuntime};
+use openraft::{AnyError, AsyncRuntime, Instant};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
@@ -21,6 +21,7 @@ use crate::batching::Batching;
 use crate::network::codec::{self, RaftResponse};
 use crate::network::commits::CommitNotifier;
 use crate::network::refills::Refills;
+use crate::network::response_timeout::ResponseTimeout;
 use crate::network::trailing::{self, ReplicationMode, TrailingTracker};
 use crate::network::version;
 use crate::transport::{FrameReceiver, FrameSender, Transport};
@@ -30,8 +31,6 @@ use crate::type_config::Types;
 const WINDOW_REQUESTS: usize = 32;
 /// Most payload KiB in flight to one follower: what a disk writes in a fraction of the leader's lease.
 const WINDOW_KIB: u32 = 16 * 1024;
-/// An append stream is considered broken if a request gets no response for this long.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A follower's response to an append request.
 pub(super) type AppendOutcome<Rt, R> = Result<AppendResult<Types<Rt, R>>, RPCError<Types<Rt, R>>>;
@@ -77,6 +76,7 @@ pub(super) fn start<Rt: AsyncRuntime, T: Transport, R: Send + Sync + 'static>(
     input: Peekable<impl Stream<Item = AppendEntriesRequest<Types<Rt, R>>> + Unpin + Send + 'static>,
     (sender, receiver): Connection<T>,
     idle: Arc<Mutex<Option<Connection<T>>>>,
+    timeout: Arc<Mutex<ResponseTimeout>>,
     followers: Arc<Followers<Rt, R>>,
     replica: u64,
 ) -> BoxStream<'static, AppendOutcome<Rt, R>> {
@@ -103,6 +103,7 @@ pub(super) fn start<Rt: AsyncRuntime, T: Transport, R: Send + Sync + 'static>(
         sent,
         sender_back,
         idle,
+        timeout,
         _cancel: cancel,
         trailing: TrailingTracker::default(),
         mode,
@@ -142,6 +143,7 @@ pub(super) fn decode_appended<Rt: AsyncRuntime, R: Send + Sync + 'static>(
 struct InFlightRequest {
     /// The log index of its first entry.
     first: Option<u64>,
+    kib: u32,
     _share: tokio::sync::OwnedSemaphorePermit,
 }
 
@@ -171,7 +173,15 @@ async fn send_requests<Rt: AsyncRuntime, R: Send + Sync + 'static, F: FrameSende
             let last = request.entries.last().map(|entry| entry.log_id.index);
             let is_caught_up = last.is_some() && last >= request.leader_commit.map(|id| id.index);
             // Register the request before sending it, so that its response cannot arrive first.
-            if sent.send(InFlightRequest { first, _share: share }).await.is_err() {
+            if sent
+                .send(InFlightRequest {
+                    first,
+                    kib,
+                    _share: share,
+                })
+                .await
+                .is_err()
+            {
                 return;
             }
             if sender.send(&codec::encode_append(request)).await.is_err() {
@@ -219,6 +229,7 @@ struct ResponseReader<Rt: AsyncRuntime, T: Transport, R: Send + Sync + 'static> 
     sent: mpsc::Receiver<InFlightRequest>,
     sender_back: oneshot::Receiver<T::Sender>,
     idle: Arc<Mutex<Option<Connection<T>>>>,
+    timeout: Arc<Mutex<ResponseTimeout>>,
     _cancel: oneshot::Sender<()>,
     trailing: TrailingTracker,
     mode: watch::Sender<ReplicationMode>,
@@ -229,12 +240,17 @@ impl<Rt: AsyncRuntime, T: Transport, R: Send + Sync + 'static> ResponseReader<Rt
     async fn next(&mut self) -> Option<AppendOutcome<Rt, R>> {
         // `None` here means that all requests have completed and no more will come, or that the sender failed.
         let request = self.sent.recv().await?;
-        let frame = match Rt::timeout(RESPONSE_TIMEOUT, self.receiver.receive()).await {
-            Err(_) => return Some(Err(network_error("timed out waiting for a response"))),
+        let (limit, begin) = (self.timeout.lock().of(request.kib), Rt::Instant::now());
+        let frame = match Rt::timeout(limit, self.receiver.receive()).await {
+            Err(_) => {
+                self.timeout.lock().record_timeout(request.kib);
+                return Some(Err(network_error("timed out waiting for a response")));
+            }
             Ok(Err(error)) => return Some(Err(unreachable(&error))),
             Ok(Ok(None)) => return Some(Err(network_error("connection closed"))),
             Ok(Ok(Some(frame))) => frame,
         };
+        self.timeout.lock().record_response(request.kib, begin.elapsed());
         let (response, may_trail) = decode_appended(frame);
         if let Some(first) = request.first {
             let committed = self
