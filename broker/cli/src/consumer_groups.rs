@@ -67,8 +67,14 @@ pub enum ConsumerGroupVerb {
         #[arg(long)]
         topic: String,
         /// Where to resume: `beginning`, `end`, or a time in RFC 3339 or in milliseconds since the Unix epoch.
-        #[arg(long, value_name = "POSITION", value_parser = parse_position)]
-        to: i64,
+        #[arg(long, value_name = "POSITION", value_parser = parse_position, required_unless_present = "offset")]
+        to: Option<i64>,
+        /// Reset only this queue.
+        #[arg(long)]
+        queue: Option<u32>,
+        /// Resume at this offset of that queue, instead of --to.
+        #[arg(long, requires = "queue", conflicts_with = "to")]
+        offset: Option<i64>,
     },
     /// Delete a consumer group's offsets in one topic. No member may subscribe to it.
     #[command(after_help = example("consumer-group delete-offsets billing --topic legacy"))]
@@ -142,12 +148,15 @@ impl Verb for ConsumerGroupVerb {
                 consumer_group,
                 topic,
                 to,
+                queue,
+                offset,
             } => {
                 let path = resource(consumer_group).path;
                 let reset = OffsetReset {
                     topic,
-                    timestamp: Some(to),
-                    ..OffsetReset::default()
+                    queue,
+                    offset,
+                    timestamp: to,
                 };
                 client.post(&format!("{path}/reset"), &reset)?;
                 (client.get(&path)?, PROGRESS)

@@ -13,6 +13,8 @@ use serde_json::Value;
 const TIMES: [&str; 4] = ["born_at", "due_at", "stored_at", "last_store_time"];
 /// The fields that are shown as `-` if they are empty.
 const FILLED: [&str; 3] = ["zone", "zones", "replicas.group"];
+/// A longer cell, such as a large body, is shown whole but does not widen its column in the other rows.
+const ALIGNED_CHARS_MAX: usize = 1_024;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Output {
@@ -38,14 +40,17 @@ pub fn render(items: &[Value], columns: &[Column]) -> String {
             .iter()
             .map(|item| columns.iter().map(|column| shown(item, *column)).collect()),
     );
-    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
+    let width = |column: usize| {
+        let widths = rows.iter().map(|row| row[column].chars().count());
+        widths.filter(|width| *width <= ALIGNED_CHARS_MAX).max().unwrap_or(0)
+    };
     let widths: Vec<usize> = (0..columns.len()).map(width).collect();
     let mut text = String::new();
     for row in rows {
         let line: Vec<String> = row
             .iter()
             .zip(&widths)
-            .map(|(cell, width)| format!("{cell:width$}"))
+            .map(|(cell, width)| format!("{cell}{}", " ".repeat(width.saturating_sub(cell.chars().count()))))
             .collect();
         text.push_str(line.join("  ").trim_end());
         text.push('\n');
@@ -107,6 +112,15 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    /// Looking up the large message of alibaba/rocketmq#128 needs this.
+    #[test]
+    fn large_cell_is_shown_whole_without_widening_the_others() {
+        let large = "x".repeat(100_000);
+        let items = [json!({ "a": large, "b": 1 }), json!({ "a": "yy", "b": 2 })];
+        let table = render(&items, &[("a", "a"), ("b", "b")]);
+        assert_eq!(table, format!("A   B\n{large}  1\nyy  2\n"));
+    }
 
     #[test]
     fn control_characters_do_not_reach_the_terminal() {

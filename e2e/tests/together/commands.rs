@@ -253,3 +253,19 @@ fn closed_stdout_pipe_is_not_an_error() {
         assert!(output.status.success(), "{output:?}");
     }
 }
+
+/// The way past a lost tiered object needs this. Reported for Pulsar as apache/pulsar#8615.
+#[test]
+fn reset_of_one_queue_leaves_the_others() -> anyhow::Result<()> {
+    let cluster = Cluster::start(1)?;
+    cluster.http(0).create_topic("events", 2)?;
+    let mut client = cluster.client(0)?;
+    client.fill("events", 2, "readers", 5, "event")?;
+    let other = client.consumer_offset("readers", "events", 0)?;
+    let at = format!("--http 127.0.0.1:{}", cluster.nodes()[0].ports.http);
+    let reset = format!("consumer-group reset-offsets readers --topic events --queue 1 --offset 1 {at}");
+    succeeds(&reset, "");
+    assert_eq!(client.consumer_offset("readers", "events", 1)?, Some(1));
+    assert_eq!(client.consumer_offset("readers", "events", 0)?, other);
+    Ok(())
+}

@@ -77,7 +77,9 @@ impl ConsumerGroupFlags {
             (_, Some((topic, to))) => ConsumerGroupVerb::ResetOffsets {
                 consumer_group,
                 topic,
-                to,
+                to: Some(to),
+                queue: None,
+                offset: None,
             },
             _ if self.delete => ConsumerGroupVerb::Delete { consumer_group },
             _ if self.put => ConsumerGroupVerb::Upsert {
