@@ -38,6 +38,8 @@ names! {
     RECONSUME_TIME = "RECONSUME_TIME";
     /// Retry limit; becomes a header field.
     MAX_RECONSUME_TIMES = "MAX_RECONSUME_TIMES";
+    /// Makes a send the recall of the delayed message with this unique key and the same delivery time.
+    TIMER_DELETE_KEY = "TIMER_DEL_UNIQKEY";
     /// Region of the broker.
     MSG_REGION = "MSG_REGION";
     /// Whether clients trace the message.
@@ -144,7 +146,7 @@ const RESERVED: &[&str] = &[
     "TIMER_ENQUEUE_MS",
     "TIMER_DEQUEUE_MS",
     "TIMER_ROLL_TIMES",
-    "TIMER_DEL_UNIQKEY",
+    TIMER_DELETE_KEY,
     "TIMER_DELAY_LEVEL",
     "BORN_TIMESTAMP",
     "__CRC32#",

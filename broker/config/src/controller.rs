@@ -101,7 +101,8 @@ pub struct ControllerPolicy {
     pub finish_upgrade_after: String,
     /// Create a topic when a client first sends to it.
     pub auto_create_topics: bool,
-    /// Number of queues of a topic that is created without a queue count.
+    /// Number of queues of a topic that is created without a queue count. One that a remoting send creates gets at most this many:
+    /// the producer asks for its `defaultTopicQueueNums`, by default 4.
     pub default_queues: u32,
     /// How long a controller delays its shutdown while the others need it for a quorum; 0: it stops immediately.
     pub stop_wait_seconds: u64,

@@ -202,7 +202,7 @@ async fn put_unless(
     validate_topic(topic).map_err(|error| Problem::malformed(error.to_string()).refused())?;
     // The retention of LMQs is that of their topic.
     let is_lmq_topic = topic == flotilla_api::light::LMQ_TOPIC && broker.directory.topic(topic).is_some();
-    if is_system_topic(topic) && !is_lmq_topic {
+    if is_system_topic(topic) && !is_lmq_topic && topic != flotilla_api::names::TRACE_TOPIC {
         return Err(Problem::conflict(format!("{topic} is a system topic")));
     }
     topic_changes::catch_up(broker).await;

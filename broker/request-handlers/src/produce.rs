@@ -3,12 +3,13 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use flotilla_api::properties;
 use flotilla_cluster_view::new_message::{MessageSource, NewMessage, Produced};
 use flotilla_cluster_view::{Broker, Origin};
 use flotilla_errors::Failure;
 use futures_util::future::BoxFuture;
 
-use super::{send_batch, send_queue};
+use super::{recall, send_batch, send_queue};
 use crate::light::lmq_send;
 
 /// Selects a queue if the message names none, and returns once a quorum of that queue's Raft group has stored it.
@@ -28,12 +29,15 @@ pub fn produce<'a>(
 }
 
 /// Like [`produce`], with the rules that only remoting clients expect: their choice of a queue yields to the message's priority
-/// or light queue, and they can dispatch a message to LMQs.
+/// or light queue, they can dispatch a message to LMQs, and a send can be a recall.
 pub async fn produce_for_remoting(
     broker: &Arc<Broker>,
     mut message: NewMessage<'_>,
     origin: &Origin,
 ) -> Result<Produced, Failure> {
+    if let Some(key) = properties::get(message.properties, properties::TIMER_DELETE_KEY) {
+        return Box::pin(recall::by_send(broker, message, key, origin)).await;
+    }
     message.queue = send_queue::required_queue(&broker.directory, &message);
     match lmq_send::is_dispatched(&message) {
         true => Box::pin(lmq_send::send(broker, message, origin)).await,

@@ -99,7 +99,10 @@ fn parse_kind(name: &str) -> Result<TopicKind, Failure> {
 /// Handles UPDATE_AND_CREATE_TOPIC. Tools send it to every broker; the repetitions change nothing.
 pub async fn put(broker: &Arc<Broker>, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
     let header = CreateTopicHeader::decode(&request.fields)?;
-    check_user_topic(header.topic)?;
+    // Clients write the traces, so operators limit them like any other topic.
+    if header.topic != names::TRACE_TOPIC {
+        check_user_topic(header.topic)?;
+    }
     topic_changes::change(broker, header.topic, None, |existing| updated_config(existing, &header)).await?;
     Ok(RemotingCommand::response(request, response::SUCCESS))
 }

@@ -167,7 +167,8 @@ impl<T> Bundler<T> {
         if let Some(queue) = light_scope::queue_of_message(&topic.config, message.properties) {
             message.queue = queue;
         }
-        if message.properties.contains(properties::INNER_MULTI_DISPATCH) {
+        let sent = message.properties;
+        if sent.contains(properties::INNER_MULTI_DISPATCH) || sent.contains(properties::TIMER_DELETE_KEY) {
             return None;
         }
         let group = broker.directory.owner_of_queue(topic, message.queue)?;

@@ -27,6 +27,7 @@ final class DelayCases {
         matrix.add("delay_levels_deliver_in_time", DelayCases::levels);
         matrix.add("any_delivery_time_is_exact", DelayCases::anyTime);
         matrix.add("a_time_in_the_past_is_now_and_a_century_is_refused", DelayCases::pastAndFuture);
+        matrix.add("a_send_that_names_a_delayed_message_recalls_it", DelayCases::recalledBySend);
         if (recallMethod() != null) {
             matrix.add("a_recalled_message_never_comes", DelayCases::recalled);
         }
@@ -140,6 +141,33 @@ final class DelayCases {
         Class<?> handle = Class.forName("org.apache.rocketmq.common.producer.RecallMessageHandle$HandleV1");
         Method build = handle.getMethod("buildHandle", String.class, String.class, String.class, String.class);
         return (String) build.invoke(null, topic, broker, Long.toString(atMs), id);
+    }
+
+    /** Reported as apache/rocketmq#9945. */
+    private static void recalledBySend(World world) throws Exception {
+        String topic = world.topic(2);
+        DefaultMQProducer producer = world.producer();
+        long due = System.currentTimeMillis() + 3_600_000;
+        List<String> ids = new ArrayList<>();
+        for (int i = 0; i < 3; i++) {
+            Message message = World.message(topic, "t", "delayed " + i);
+            deliverAt(message, due);
+            ids.add(producer.send(message).getMsgId());
+        }
+        Message recall = World.message(topic, "t", "recall");
+        MessageAccessor.putProperty(recall, "TIMER_DEL_UNIQKEY", ids.get(0));
+        Expect.fails(MQBrokerException.class, "a recall without the delivery time", () -> producer.send(recall));
+        deliverAt(recall, due);
+        for (String key : List.of(ids.get(0), topic + "+" + ids.get(1))) {
+            MessageAccessor.putProperty(recall, "TIMER_DEL_UNIQKEY", key);
+            Expect.equal(SendStatus.SEND_OK, producer.send(recall).getSendStatus(), "status");
+        }
+        Expect.equal(0L, world.env.count(topic), "stored messages");
+        if (world.env.http != null) {
+            String waiting = world.env.get("/v1/topics/" + topic + "/waiting");
+            Expect.equal(2, waiting.split("\"due_at\"").length, "one message waits: " + waiting);
+            Expect.that(waiting.contains(ids.get(2)), "another message waits: " + waiting);
+        }
     }
 
     private static void recalled(World world) throws Exception {
