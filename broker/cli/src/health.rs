@@ -120,6 +120,8 @@ fn missing(cluster: &Cluster) -> Vec<String> {
                 missing.push(format!("{name} lacks its replica on {node}, which is not responding"));
             } else if let Some(reason) = &member.closed {
                 missing.push(format!("{name} lacks its replica on {node}, which stopped: {reason}"));
+            } else if member.lag_bytes.is_none() && group.leader.is_some() {
+                missing.push(format!("{name} lacks its replica on {node}, which is not open"));
             } else if member.role == Role::Learner || lag > LAG_BYTES_MAX {
                 missing.push(format!(
                     "{name} lacks its replica on {node}, which is still catching up"
@@ -233,6 +235,9 @@ mod tests {
         assert!(member(false, "follower", 0, false).contains("g1 lacks its replica on n2"));
         assert!(member(true, "learner", 0, false).contains("still catching up"));
         assert!(member(true, "follower", 1 << 30, false).contains("still catching up"));
+        let unopened = cluster(json!({ "node": "n2", "alive": true, "role": "follower" }));
+        assert_eq!(missing(&unopened), ["g1 lacks its replica on n2, which is not open"]);
+
         let mut broken = cluster(json!({ "node": "n2", "alive": true, "role": "follower", "closed": "disk" }));
         broken.groups[0].leader = None;
         (broken.controllers[0].alive, broken.controllers[0].leader) = (false, false);

@@ -19,6 +19,7 @@ mod leaderships;
 mod linked;
 pub mod links;
 pub mod metadata_copy;
+pub mod minority;
 mod moved_queues;
 pub mod new_groups;
 pub mod new_message;

@@ -157,6 +157,15 @@ pub async fn fetch_first(controllers: &ControllerClient, registration: &Registra
     }
 }
 
+/// Registers a node whose address has changed, and fails if the node still runs at the old one. This directory is then a copy, whose
+/// replicas must not vote. Any other failure is left to the [`Registrar`], because a node starts without controllers.
+pub async fn check_new_address(controllers: &ControllerClient, registration: &Registration) -> Result<(), Refusal> {
+    match controllers.propose(registration.command()).await {
+        Err(ControllerError::Refused(refusal @ Refusal::NodeRunning(_))) => Err(refusal),
+        _ => Ok(()),
+    }
+}
+
 /// Fetches the changes after `epoch` from the leading controller.
 pub async fn fetch(controllers: &ControllerClient, epoch: u64, cluster: &str) -> Result<Option<Update>, String> {
     let request = Request::Watch {
@@ -333,11 +342,13 @@ async fn sync_from_peers(broker: &Broker) {
     }
 }
 
-/// Registers this node again whenever its record in the metadata is out of date. If another volume has taken its name,
-/// signals `displaced` instead, because two processes must not serve under one name.
+/// Registers this node again whenever its record in the metadata is out of date. If another process has its name,
+/// sets `displaced` to the reason instead, because two processes must not serve under one name.
 pub struct Registrar {
     pub registration: Registration,
-    pub displaced: watch::Sender<bool>,
+    pub displaced: watch::Sender<Option<String>>,
+    /// Whether the metadata has named this process. It is then the original, and outlasts a copy that has taken its name.
+    pub was_registered: bool,
 }
 
 impl Task<Broker> for Registrar {
@@ -348,21 +359,26 @@ impl Task<Broker> for Registrar {
 
     async fn round(&mut self, broker: &Arc<Broker>) -> Outcome {
         let own = &self.registration;
-        match broker.metadata.read(|metadata| metadata.nodes.get(&own.name).cloned()) {
+        let reason = match broker.metadata.read(|metadata| metadata.nodes.get(&own.name).cloned()) {
             Some(record) if record.volume != own.volume => {
-                self.displaced.send_replace(true);
-                return Ok(Next::Never);
+                "another process registered under this name with another disk".to_owned()
             }
-            Some(record) if own.matches(&record) => {}
-            _ => {
-                _ = broker
-                    .controllers
-                    .propose(own.command())
-                    .await
-                    .context("failed to register node")?
+            Some(record) if own.matches(&record) => {
+                self.was_registered = true;
+                return Ok(Next::WHEN_WOKEN);
             }
-        }
-        Ok(Next::WHEN_WOKEN)
+            _ => match broker.controllers.propose(own.command()).await {
+                Err(ControllerError::Refused(refusal @ Refusal::NodeRunning(_))) if !self.was_registered => {
+                    refusal.to_string()
+                }
+                registered => {
+                    registered.context("failed to register node")?;
+                    return Ok(Next::WHEN_WOKEN);
+                }
+            },
+        };
+        self.displaced.send_replace(Some(reason));
+        Ok(Next::Never)
     }
 }
 

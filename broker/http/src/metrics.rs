@@ -300,7 +300,7 @@ fn raft(broker: &Broker) -> Vec<MetricFamily> {
         .into_iter()
         .map(|replica| (replica.group.status(), replica))
         .collect();
-    let stopped = broker.replicas.stopped();
+    let closed = broker.replicas.closed();
     let families = REPLICA_GAUGES.iter().filter_map(|(name, help, sample)| {
         let gauges = IntGaugeVec::new(Opts::new(*name, *help), &["group"]).ok()?;
         for (status, replica) in &replicas {
@@ -309,7 +309,7 @@ fn raft(broker: &Broker) -> Vec<MetricFamily> {
                 .set(integer(sample(replica, status)));
         }
         if *name == CLOSED {
-            for number in stopped.keys() {
+            for number in closed.keys() {
                 gauges.with_label_values(&[broker.directory.group_name(*number)]).set(1);
             }
         }

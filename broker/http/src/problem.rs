@@ -195,6 +195,7 @@ impl From<ControllerError> for Problem {
             | Refusal::TooFewNodes(_)
             | Refusal::Changed
             | Refusal::NameTaken
+            | Refusal::NodeRunning(_)
             | Refusal::ControllerNeeded(_)
             | Refusal::ControllerRemoved(_)
             | Refusal::NameReserved

@@ -127,10 +127,10 @@ fn add_losses(found: &mut ReadResult<RaftGroup>, broker: &Broker, metadata: &Met
 fn unreachable_group(broker: &Broker, number: u16) -> ReadResult<RaftGroup> {
     let group = broker.metadata.read(|metadata| metadata.groups.get(&number).cloned());
     let preferred_leader = group.as_ref().map(|group| group.preferred.clone());
-    let stopped = broker.replicas.stopped();
+    let closed_here = broker.replicas.closed();
     let closed = |node: &str| match node == broker.node {
-        true => stopped.get(&number).cloned(),
-        false => broker.peers.node(node)?.info?.replicas.get(&number)?.closed.clone(),
+        true => closed_here.get(&number).cloned(),
+        false => broker.peers.node(node)?.info?.closed(number),
     };
     let members = group.into_iter().flat_map(|group| group.members).map(|member| Member {
         address: broker.peers.address(&member.node).unwrap_or_default(),

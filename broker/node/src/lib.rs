@@ -81,7 +81,7 @@ pub struct Node {
     ports: BoundPorts,
     leaving: watch::Sender<bool>,
     withdrawn: watch::Receiver<Option<tokio::time::Instant>>,
-    displaced: watch::Sender<bool>,
+    displaced: watch::Sender<Option<String>>,
     clients: TaskGroup,
     replicas: TaskGroup,
     tasks: TaskGroup,
@@ -162,6 +162,7 @@ impl Node {
             info: NodeInfo {
                 node: broker.node.clone(),
                 machine: broker.settings.machine.clone(),
+                peer: registration.peer.clone(),
                 program: BinaryVersion::own(),
                 ..NodeInfo::default()
             },
@@ -192,12 +193,13 @@ impl Node {
             directory,
             tasks.stop_signal(),
         ));
-        let displaced = watch::Sender::new(false);
+        let displaced = watch::Sender::new(None);
         tasks.start(
             &broker,
             metadata_copy::Registrar {
                 registration,
                 displaced: displaced.clone(),
+                was_registered: false,
             },
         );
         spawn_common(&mut tasks, &broker, appeared);
@@ -273,8 +275,8 @@ impl Node {
             refusal = metadata_copy::banned(&self.broker) => return format!("node {}: {refusal}", self.broker.node),
             refusal = self.broker.metadata.refused() => return format!("node {}: {refusal}", self.broker.node),
             // The sender lives as long as the node.
-            _ = displaced.wait_for(|displaced| *displaced) => {
-                "another process registered under this name with another disk"
+            Ok(reason) = displaced.wait_for(Option::is_some) => {
+                return format!("node {}: {}", self.broker.node, reason.as_deref().unwrap_or_default());
             }
             () = self.clients.panicked() => "a client listener panicked",
             () = self.replicas.panicked() => "the replica manager panicked",
@@ -482,6 +484,10 @@ async fn load_metadata(
                     other.volume,
                     registration.volume
                 );
+            }
+            if known.is_some_and(|node| node.peer != registration.peer) {
+                let checked = metadata_copy::check_new_address(&controllers, registration).await;
+                checked.context("failed to register this node")?;
             }
             Arc::new(copy)
         }

@@ -136,10 +136,11 @@ pub fn own_info(broker: &Broker) -> NodeInfo {
         sync_us: broker
             .replicas
             .syncs
-            .shortest()
+            .latency(std::time::Instant::now())
             .map(|time| u64::try_from(time.as_micros()).unwrap_or(u64::MAX)),
         unique_keys_max: Some(broker.replicas.unique_keys_max() as u64),
         clock_ms: Some(wall_ms()),
+        unreachable: Some(broker.peers.unreachable()),
         program: BinaryVersion::own(),
         ..cluster_health::with_storage(broker, known.unwrap_or_default())
     }

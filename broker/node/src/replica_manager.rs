@@ -182,7 +182,7 @@ impl ReplicaManager {
                 let is_unreadable = found > repaired && recovery::another_leads(&self.broker, number);
                 *closings = if is_unreadable { *closings + 1 } else { 0 };
             }
-            self.failed.insert(number, Instant::now());
+            self.record_failure(number, reason);
             self.close(number).await;
         }
         for number in obsolete {
@@ -239,17 +239,21 @@ impl ReplicaManager {
                 Err(error)
                     if is_caused_by_violation(&error) && self.record_violation(number, id, format!("{error:#}")) => {}
                 Err(error) => {
-                    error!(
-                        group = group.name,
-                        error = format!("{error:#}"),
-                        "failed to open replica; retrying"
-                    );
-                    self.failed.insert(number, Instant::now());
+                    let directory = self.volume.directory().join(GROUPS).join(&group.name);
+                    let error = format!("{}: {error:#}", directory.display());
+                    error!(group = group.name, error, "failed to open replica; retrying");
+                    self.record_failure(number, error);
                 }
             }
         }
         self.start_repairs(&wanted);
         self.broker.replicas.set_stopped(self.stopped.clone());
+        let is_missing = |number: &u16| wanted.contains_key(number) && !self.running.contains_key(number);
+        self.broker
+            .replicas
+            .failed
+            .lock()
+            .retain(|number, _| is_missing(number));
         self.delete_removed(numbers).await;
         if self.has_leftovers {
             let groups = self.volume.directory().join(GROUPS);
@@ -259,6 +263,12 @@ impl ReplicaManager {
                 false
             });
         }
+    }
+
+    /// Delays the next attempt to open a replica, and shows the reason in its status until then.
+    fn record_failure(&mut self, number: u16, reason: String) {
+        self.failed.insert(number, Instant::now());
+        self.broker.replicas.failed.lock().insert(number, reason);
     }
 
     fn start_repairs(&mut self, wanted: &AssignedReplicas) {

@@ -62,7 +62,7 @@ pub(super) fn disk_and_transport(broker: &Broker, identity: GroupIdentity) -> (F
     let disk = FileDisk::observed(move |took| {
         flushes.observe(took.as_secs_f64());
         if let Some(syncs) = &syncs {
-            syncs.add(took);
+            syncs.add(took, std::time::Instant::now);
         }
     });
     let disk = disk.with_write_pool(RaftThread::of(identity).write_pool());

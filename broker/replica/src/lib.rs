@@ -275,6 +275,8 @@ pub struct Replicas {
     pub epochs: Mutex<RecentEpochs>,
     /// The Raft groups that this node downloads for a restore, by number.
     pub downloads: Mutex<BTreeMap<u16, DownloadInfo>>,
+    /// Why replicas have closed or failed to open, by Raft group, until they open again.
+    pub failed: Mutex<BTreeMap<u16, String>>,
     open: RwLock<BTreeMap<u16, Arc<Replica>>>,
     /// Replicas that are open but must serve no requests, because their Raft group is being recovered.
     hidden: RwLock<BTreeMap<u16, Arc<Replica>>>,
@@ -360,6 +362,12 @@ impl Replicas {
             .iter()
             .map(|(number, stopped)| (*number, stopped.reason.clone()));
         reasons.collect()
+    }
+
+    /// Returns the replicas that are stopped or have failed, each with the reason.
+    pub fn closed(&self) -> BTreeMap<u16, String> {
+        let failed = self.failed.lock().clone();
+        failed.into_iter().chain(self.stopped()).collect()
     }
 
     /// Returns whether the replica of this Raft group is stopped because of an invariant violation.

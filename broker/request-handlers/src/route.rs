@@ -19,7 +19,7 @@ use flotilla_api::remoting::codes::response;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::remoting::headers::route::RouteHeader;
 use flotilla_api::route::{Endpoint, PERM_READ, PERM_WRITE, RouteRoles, RouteView, choose_home};
-use flotilla_cluster_view::{Broker, Origin, topic_changes};
+use flotilla_cluster_view::{Broker, Origin, minority, topic_changes};
 use flotilla_connected_clients::ipv4;
 use flotilla_controller::features::Feature;
 use flotilla_controller::topic::TopicConfig;
@@ -71,6 +71,7 @@ fn presentation(
     near: &BTreeSet<String>,
 ) -> Result<RouteView, Failure> {
     let nodes = broker.peers.nodes();
+    let nodes = minority::other_side(broker, &nodes).unwrap_or(nodes);
     let (homes, others, one_name) = if broker.directory.allows(Feature::WholeAnswers) {
         let RouteRoles {
             homes,
@@ -243,8 +244,9 @@ pub async fn topic_route(
     let near = broker.nodes_near(request.fields.get(ZONE_FIELD));
     let known = broker.directory.queues_and_perm(topic);
     // RocketMQ has a topic named after each cluster and broker, which clients use as a template for new topics.
-    let is_template = topic == broker.cluster || topic == broker.queue_name();
-    if known.is_none() && is_template || topic == AUTO_CREATE_TOPIC && broker.directory.policy().auto_create_topics {
+    let is_node = || broker.metadata.read(|metadata| metadata.nodes.contains_key(topic));
+    let is_template = known.is_none() && (topic == broker.cluster || topic == broker.queue_name() || is_node());
+    if is_template || topic == AUTO_CREATE_TOPIC && broker.directory.policy().auto_create_topics {
         let template = presentation(broker, origin, None, &near)?.template_route(&client);
         return Ok(response.with_body(template.to_bytes_for(request)));
     }

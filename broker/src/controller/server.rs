@@ -41,6 +41,8 @@ use super::{ControllerGroup, identity};
 
 /// Timeout for confirming leadership with a quorum before a command is proposed. Shorter than the caller's timeout.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a registration waits for a response from the process that had the node's name until now.
+const NAMESAKE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Maximum time that a watch request may wait for a change.
 const WATCH_WAIT_MAX: Duration = Duration::from_secs(30);
 /// How long a controller may trail a node before it asks the leader whether the node's epoch exists.
@@ -335,6 +337,9 @@ impl ControllerServer {
         if let Some(refusal) = self.check_members(group, command).await {
             return Response::Reply(Reply::Refused(refusal));
         }
+        if let Some(response) = self.check_namesake(command).await {
+            return response;
+        }
         if let Command::EndMove { .. } = command {
             fail_point::reached(fail_point::END_REQUESTED);
         }
@@ -370,6 +375,29 @@ impl ControllerServer {
             "requires feature level {}, but the cluster is at {level}; finish the upgrade first",
             feature.level()
         )))
+    }
+
+    /// Returns the response to a registration if another process may still run under the node's name.
+    async fn check_namesake(&self, command: &Command) -> Option<Response> {
+        let Command::RegisterNode { name, volume, peer, .. } = command else {
+            return None;
+        };
+        let known = self.feed.read(|metadata| metadata.nodes.get(name).cloned())?;
+        if (&known.volume, &known.peer) == (volume, peer) {
+            return None;
+        }
+        let undecided = || Response::Unavailable(format!("checking whether {name} still runs at {}", known.peer));
+        let Some(broker) = self.upgrade.get()?.nodes.as_ref()?.get() else {
+            return Some(undecided());
+        };
+        let Ok(running) = broker.peers.fetch_info(name, Instant::now() + NAMESAKE_TIMEOUT).await else {
+            let may_run = broker.peers.is_live(name) && !broker.peers.refuses_connections(name);
+            return may_run.then(undecided);
+        };
+        // A node that changes its address may still be reachable at the old one. One with a new volume responds only once it is
+        // registered.
+        let is_another = known.volume != *volume || !running.peer.is_empty() && running.peer != *peer;
+        is_another.then(|| Response::Reply(Reply::Refused(CommandRefusal::NodeRunning(known.peer.clone()))))
     }
 
     /// Rejects a removal that would lose the quorum. Also keeps the retries of a removed controller out of the log.

@@ -61,6 +61,7 @@ pub fn with_storage(broker: &Broker, info: NodeInfo) -> NodeInfo {
         disk_over_limit: disk.is_some_and(|disk| disk.lacks_inodes || disk.is_full(policy.disk_used_percent_max)),
         lacks_inodes: disk.is_some_and(|disk| disk.lacks_inodes),
         replicas: broker.replicas.infos(),
+        failed_replicas: broker.replicas.failed.lock().clone(),
         downloads: broker.replicas.downloads.lock().clone(),
         ..info
     }

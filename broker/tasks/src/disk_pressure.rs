@@ -87,22 +87,28 @@ fn check_disk(broker: &Broker, level: DiskUsage) {
 fn check_followers(broker: &Broker, replica: &Replica) {
     let mut voters = replica.group.status().members;
     voters.retain(|member| member.voter);
-    let mut full = disks(broker, replica);
-    full.retain(|(node, disk)| {
-        let is_follower = *node != broker.node && voters.iter().any(|voter| voter.node == *node);
-        // The reported free space is rounded down, so it also looks too small on a disk that frees nothing and warns nobody.
-        let info = broker.peers.node(node).and_then(|node| node.info);
-        is_follower && info.is_some_and(|info| info.disk_over_limit) && disk.rejects_sends(&broker.settings.policy)
-    });
+    let nodes = voters.iter().map(|voter| &voter.node);
+    let full: Vec<&String> = nodes.filter(|node| rejects_sends(broker, node)).collect();
     let is_full = !full.is_empty() && 2 * full.len() >= voters.len();
     if replica.is_quorum_full.swap(is_full, Ordering::Relaxed) != is_full && is_full && replica.group.is_leader() {
-        let nodes: Vec<String> = full.into_iter().map(|(node, _)| node).collect();
         warn!(
             group = replica.name,
-            ?nodes,
+            nodes = ?full,
             "the disks of the followers are full; rejecting sends until space is freed"
         );
     }
+}
+
+/// Returns true if `node` is another live node whose disk is too full for sends.
+pub fn rejects_sends(broker: &Broker, node: &str) -> bool {
+    let other = broker.peers.node(node).filter(|node| node.live && !node.is_local);
+    // The reported free space is rounded down, so it also looks too small on a disk that frees nothing and warns nobody.
+    let info = other.and_then(|node| node.info).filter(|info| info.disk_over_limit);
+    if info.as_ref().is_some_and(|info| info.lacks_inodes) {
+        return true;
+    }
+    let disk = info.and_then(|info| Some(DiskUsage::new(info.total_bytes?, info.free_bytes?)));
+    disk.is_some_and(|disk| disk.rejects_sends(&broker.settings.policy))
 }
 
 /// Returns the size at which a replica's log should roll. It follows the fullest disk of the Raft group, because the

@@ -10,7 +10,7 @@ use flotilla_cluster_view::{Broker, OnReplica, metadata_copy, topic_changes};
 use flotilla_leader_requests::members::{membership, sharing};
 use flotilla_process::tasks::TaskGroup;
 
-use crate::leadership::{cache_expiry, clock_check, group_reconciler, slow_disk};
+use crate::leadership::{cache_expiry, clock_check, full_disk, group_reconciler, reachability_check, slow_disk};
 use crate::repair::{refill_room, scrub};
 use crate::retention::{
     archive_compaction, future_timestamps, log_reclaim, log_retention, paged_compaction, tiering, topic_retention,
@@ -41,6 +41,8 @@ pub fn for_node(tasks: &mut TaskGroup, broker: &Arc<Broker>) {
     tasks.start(broker, disk_pressure::DiskCheck::default());
     tasks.start(broker, refill_room::RefillRoom::default());
     tasks.start(broker, slow_disk::SlowDiskCheck::default());
+    tasks.start(broker, full_disk::FullDiskCheck::default());
+    tasks.start(broker, reachability_check::ReachabilityCheck::default());
     tasks.start(broker, send_throttle::SendThrottle::default());
     tasks.start(broker, links::LinkTasks::default());
     tasks.start(broker, membership::Expiry::default());

@@ -74,6 +74,12 @@ pub enum Refusal {
     /// A controller already uses the node's name.
     #[error("the name is already used by a controller")]
     NameTaken,
+    /// Another process runs under the node's name, at this peer address.
+    #[error(
+        "a running node at {0} already has this name; set `node` to another name and start with an empty data directory, \
+         or stop that node first to replace it"
+    )]
+    NodeRunning(String),
     /// No controller has this name.
     #[error("controller does not exist")]
     ControllerNotExist,

@@ -209,3 +209,48 @@ fn controller_with_damaged_files_rejoins() {
         progress::line(format!("whole after {:?}", begin.elapsed()));
     }
 }
+
+/// Reported for NATS as nats-io/nats-server#6211, and as apache/rocketmq-docker#17.
+#[test]
+fn replica_that_cannot_open_fails_the_health_check() -> Result<()> {
+    let mut cluster = Cluster::start(3)?;
+    cluster.kill(0)?;
+    // Permissions do not stop root, but a link to itself stops everyone.
+    let log = cluster.replica_directory(0, "g1").join("commitlog");
+    let aside = cluster.folder().join("aside");
+    std::fs::rename(&log, &aside)?;
+    std::os::unix::fs::symlink(&log, &log)?;
+    cluster.launch(0)?;
+
+    let limit = Duration::from_secs(30);
+    wait::until("the leader knows why the replica is closed", limit, || {
+        let group = cluster.http(1).get_ok("/v1/groups/g1")?;
+        let mut members = group["members"].as_array().into_iter().flatten();
+        let is_closed = members.any(|member| member["node"] == "n1" && member["closed"].is_string());
+        Ok((is_closed && group["leader"].is_string()).then_some(()))
+    })?;
+    let health = format!("{} health", cluster.admin_command(1));
+    let says = [
+        "g1 lacks its replica on n1, which stopped",
+        "groups/g1: ",
+        "failed to open log",
+    ];
+    flotilla_e2e::command::fails(&health, 1, &says);
+    let closed = || {
+        cluster
+            .http(0)
+            .metrics()
+            .map(|all| all.get("flotilla_raft_closed", &[("group", "g1")]))
+    };
+    wait::until("the metric is 1", limit, || {
+        Ok(closed()?.filter(|closed| *closed == 1.0))
+    })?;
+
+    std::fs::remove_file(&log)?;
+    std::fs::rename(&aside, &log)?;
+    flotilla_e2e::command::succeeds_with_progress(&format!("{health} --wait 2m"), "");
+    wait::until("the metric is 0", limit, || {
+        Ok(closed()?.filter(|closed| *closed == 0.0))
+    })?;
+    Ok(())
+}

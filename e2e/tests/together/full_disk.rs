@@ -540,3 +540,26 @@ fn leaders_delete_data_when_a_follower_is_low_on_disk_space() {
     only_the_oldest_are_gone(&cluster).expect("the newest stay");
     cluster.await_alike(FREED_WITHIN).expect("the replicas agree");
 }
+
+/// Reported for etcd as etcd-io/etcd#3068.
+#[test]
+fn leader_with_a_full_disk_hands_over_until_it_has_room() -> Result<()> {
+    let Some(disk) = disk() else { return Ok(()) };
+    let (cluster, _) = start(3, &disk);
+    cluster.await_preferred_leaders()?;
+    let other_program = disk.path().join("other-program");
+    fs::write(
+        &other_program,
+        vec![7; (disk.free_bytes()? - RESERVE_BYTES / 2) as usize],
+    )?;
+    let http = cluster.http(0);
+    http.await_metric("flotilla_disk_full", GOES_ON_WITHIN, |full| full == 1.0)?;
+
+    wait::until("all queues accept sends", GOES_ON_WITHIN, || {
+        let mut client = cluster.client(0)?;
+        (0..SENDERS).try_for_each(|queue| client.send(TOPIC, queue, "stored").map(drop))?;
+        Ok(Some(()))
+    })?;
+    fs::remove_file(other_program)?;
+    cluster.await_preferred_leaders()
+}

@@ -202,3 +202,34 @@ fn all_name_servers_share_a_durable_key_value_configuration() -> Result<()> {
     }
     Ok(())
 }
+
+fn route_of(cluster: &Cluster, topic: &str) -> Result<RemotingCommand> {
+    let route = RemotingCommand::request(request::GET_ROUTEINFO_BY_TOPIC).with_field("topic", topic);
+    cluster.client(0)?.call_ok(route)
+}
+
+/// `producer.createTopic` needs such a route for its key. Reported as alibaba/rocketmq#277.
+#[test]
+fn every_broker_name_has_a_template_route() -> Result<()> {
+    let cluster = Cluster::start(3)?;
+    let mut names = cluster.nodes().iter().map(|node| &node.name);
+    names.try_for_each(|name| route_of(&cluster, name).map(drop))
+}
+
+/// Reported as apache/rocketmq#3258.
+#[test]
+fn operator_can_limit_and_stop_traces() -> Result<()> {
+    const TRACES: &str = "RMQ_SYS_TRACE_TOPIC";
+    let cluster = Cluster::start(1)?;
+    route_of(&cluster, TRACES)?;
+    let mut client = cluster.client(0)?;
+    client.send(TRACES, 0, "trace")?;
+
+    let settings = serde_json::json!({ "retention": { "time": "1h" }, "limits": { "messages": 1_000 } });
+    cluster.http(0).update_topic(TRACES, &settings)?;
+    client.call_ok(flotilla_e2e::requests::topic_request(TRACES, 8, 4))?;
+    route_of(&cluster, TRACES)?;
+    let refused = client.send(TRACES, 0, "trace").expect_err("the topic is read-only");
+    assert!(format!("{refused:#}").contains("code 16"), "{refused:#}");
+    Ok(())
+}

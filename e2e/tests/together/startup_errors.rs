@@ -199,6 +199,34 @@ fn directory_or_port_in_use_by_another_process_is_rejected() {
     assert_eq!(client.pull(TOPIC, 0, 0).expect("pull")[0].1, "kept");
 }
 
+/// Reported for Redpanda as redpanda-data/redpanda#2532.
+#[test]
+fn second_process_under_the_name_of_a_running_node_is_rejected() -> Result<()> {
+    let mut cluster = Cluster::start(1)?;
+    cluster.http(0).create_topic(TOPIC, 1)?;
+    assert_eq!(cluster.client(0)?.send(TOPIC, 0, "kept")?, 0);
+    let (empty, copy) = (cluster.folder().join("empty"), cluster.folder().join("copy"));
+    cluster.terminate(0)?;
+    let original = cluster.nodes()[0].data();
+    ensure!(
+        Command::new("cp")
+            .arg("-a")
+            .arg(original)
+            .arg(&copy)
+            .status()?
+            .success()
+    );
+    cluster.launch(0)?;
+    cluster.await_ready()?;
+
+    for data in [empty, copy] {
+        let says = ["already has this name", "set `node` to another name"];
+        node(&cluster, "namesake", &[("data", &quoted(&data))]).refuses("a name in use", &says);
+    }
+    assert_eq!(cluster.client(0)?.send(TOPIC, 0, "undisturbed")?, 1);
+    Ok(())
+}
+
 #[test]
 fn foreign_data_directory_is_rejected_and_left_unchanged() {
     let mut cluster = Cluster::start(1).expect("start");

@@ -76,6 +76,10 @@ pub(super) fn describe_members(broker: &Broker, leader: &Replica) -> Vec<Member>
                 .as_ref()
                 .and_then(|node| node.info.as_ref()?.replicas.get(&leader.number).cloned()),
         };
+        let closed = match &replica {
+            Some(replica) => replica.closed.clone(),
+            None => seen.as_ref().and_then(|node| node.info.as_ref()?.closed(leader.number)),
+        };
         let role = match (status.leader.as_deref() == Some(&member.node), member.voter) {
             (true, _) => Role::Leader,
             (false, true) => Role::Follower,
@@ -95,7 +99,7 @@ pub(super) fn describe_members(broker: &Broker, leader: &Replica) -> Vec<Member>
             applied_index: replica.as_ref().map(|replica| replica.applied_index),
             lag_bytes: replica.as_ref().map(|replica| lag_bytes(&here, replica)),
             refill_lacking_bytes: replica.as_ref().map_or(0, |replica| replica.refill_lacking_bytes),
-            closed: replica.as_ref().and_then(|replica| replica.closed.clone()),
+            closed,
             digest: replica.and_then(|replica| replica.digest).map(to_api_digest),
             // The remaining fields come from the metadata.
             ..Member::default()

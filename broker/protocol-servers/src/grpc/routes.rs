@@ -178,6 +178,12 @@ fn nodes(
             addresses = resolved;
         }
     }
+    if let Some(others) = flotilla_cluster_view::minority::other_side(broker, &broker.peers.nodes()) {
+        let others = others
+            .into_iter()
+            .filter_map(|node| Some((node.name, node.info?.grpc?)));
+        addresses.extend(others);
+    }
     if addresses.is_empty() {
         addresses.extend(broker.peers.own_grpc_address().map(|own| (broker.node.clone(), own)));
     }

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_cluster_view::Broker;
-use flotilla_process::clock::Clock;
 use flotilla_process::clock::ClockVerdict;
 use flotilla_process::runner::{Next, Outcome, Schedule, Task};
 use tracing::{info, warn};
@@ -57,17 +56,11 @@ impl Task<Broker> for ClockCheck {
             }
             if matches!(verdict, ClockVerdict::Wrong(_)) {
                 self.transfers += 1;
-                let is_suitable = |node: &str| may_lead(&broker.clock, node);
-                transfer_one(broker, self.transfers, "local clock is wrong", is_suitable).await;
+                transfer_one(broker, self.transfers, "local clock is wrong", |_| true).await;
             }
         }
         Ok(Next::Interval)
     }
-}
-
-/// Returns true unless the node's clock is known to be wrong.
-pub fn may_lead(clock: &Clock, node: &str) -> bool {
-    !clock.is_wrong(node)
 }
 
 /// Counts the clocks of all nodes and of this process.

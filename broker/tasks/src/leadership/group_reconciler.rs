@@ -21,9 +21,8 @@ use flotilla_replica::Replica;
 use tokio::time::timeout;
 use tracing::{debug, info, warn};
 
-use super::leadership_transfer::{is_caught_up, may_transfer};
+use super::leadership_transfer::{may_lead, may_transfer};
 use super::member_change::{self, MembershipStep};
-use super::{clock_check, slow_disk};
 
 /// Interval between rounds.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -72,7 +71,7 @@ impl Task<OnReplica> for GroupReconciler {
         if group.ending {
             end_if_empty(broker, replica, group).await;
         }
-        if !preferred_may_lead(broker, replica, group) {
+        if !may_lead(broker, replica, &group.preferred) {
             self.caught_up_since = None;
             return Ok(Next::Interval);
         }
@@ -132,7 +131,7 @@ async fn execute_step(broker: &Broker, replica: &Replica, group: &RaftGroup, ste
             }
             MembershipStep::TransferLeadership => {
                 // Without a preferred node, leadership goes to the replica with the longest log.
-                let preferred = preferred_may_lead(broker, replica, group).then_some(group.preferred.as_str());
+                let preferred = may_lead(broker, replica, &group.preferred).then_some(group.preferred.as_str());
                 info!(
                     group = name,
                     to = preferred,
@@ -209,11 +208,4 @@ async fn end_if_empty(broker: &Broker, replica: &Replica, group: &RaftGroup) {
         Ok(_) => info!(group = replica.name, "removed empty Raft group"),
         Err(error) => debug!(group = replica.name, %error, "failed to remove empty Raft group"),
     }
-}
-
-fn preferred_may_lead(broker: &Broker, replica: &Replica, group: &RaftGroup) -> bool {
-    let node = &group.preferred;
-    is_caught_up(broker, replica, node)
-        && slow_disk::may_lead(broker, node)
-        && clock_check::may_lead(&broker.clock, node)
 }

@@ -7,13 +7,25 @@ use flotilla_replica::Replica;
 use flotilla_replica::Replicas;
 use tracing::warn;
 
+use super::disk_speed;
+use super::reachability::is_reached_by_all;
+use crate::disk_pressure::rejects_sends;
+
 /// Maximum lag, in entries, at which a replica counts as caught up: about the writes of one election.
 const CAUGHT_UP_LAG_MAX: u64 = 512;
 /// Minimum interval between leadership transfers by one node.
 const TRANSFER_INTERVAL: Duration = Duration::from_secs(3);
 
-/// Returns true if another node could take over leadership without delay.
-pub fn is_caught_up(broker: &Broker, replica: &Replica, node: &str) -> bool {
+/// Returns true if another node can take over leadership now, and has no reason to give it away again.
+pub fn may_lead(broker: &Broker, replica: &Replica, node: &str) -> bool {
+    is_caught_up(broker, replica, node)
+        && disk_speed::may_lead(broker, node)
+        && !rejects_sends(broker, node)
+        && !broker.clock.is_wrong(node)
+        && is_reached_by_all(&broker.peers.nodes(), node)
+}
+
+fn is_caught_up(broker: &Broker, replica: &Replica, node: &str) -> bool {
     if node == broker.node {
         return false;
     }
@@ -69,7 +81,7 @@ fn successor(broker: &Broker, replica: &Replica, better: impl Fn(&str) -> bool) 
     let voters = replica.group.status().members.into_iter().filter(|member| member.voter);
     let mut better: Vec<String> = voters
         .map(|member| member.node)
-        .filter(|node| is_caught_up(broker, replica, node) && better(node))
+        .filter(|node| may_lead(broker, replica, node) && better(node))
         .collect();
     let index = usize::from(replica.number) % better.len().max(1);
     (index < better.len()).then(|| better.swap_remove(index))

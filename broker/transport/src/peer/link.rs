@@ -23,6 +23,7 @@ pub struct PeerLink {
     current: RwLock<Option<Arc<CallConnection>>>,
     failed_at: Mutex<Option<Instant>>,
     refused_as_banned: AtomicBool,
+    is_port_closed: AtomicBool,
 }
 
 impl PeerLink {
@@ -44,6 +45,11 @@ impl PeerLink {
     /// Returns whether the peer has refused a connection because this process's volume is banned.
     pub fn is_refused_as_banned(&self) -> bool {
         self.refused_as_banned.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether the peer's machine refused the last connection for calls.
+    pub fn is_port_closed(&self) -> bool {
+        self.is_port_closed.load(Ordering::Relaxed)
     }
 
     /// Records why a connection to the peer failed.
@@ -109,7 +115,10 @@ impl PeerLink {
             if failed_at.is_some_and(|at| at.elapsed() < REDIAL_AFTER) {
                 return Err(not_sent(format!("{address} could not be reached a moment ago")));
             }
-            match dial(address, &hello, tls).await {
+            let dialled = dial(address, &hello, tls).await;
+            let is_closed = matches!(&dialled, Err(error) if error.kind() == io::ErrorKind::ConnectionRefused);
+            self.is_port_closed.store(is_closed, Ordering::Relaxed);
+            match dialled {
                 Ok((sender, receiver)) => {
                     let connection = CallConnection::start(sender, receiver);
                     *self.current.write() = Some(connection.clone());

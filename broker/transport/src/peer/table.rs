@@ -39,6 +39,9 @@ pub struct NodeInfo {
     /// The machine that it runs on; empty if unknown.
     #[serde(default)]
     pub machine: String,
+    /// The `host:port` of its peer port that it registers; empty before release 0.5.0.
+    #[serde(default)]
+    pub peer: String,
     /// Whether it accepts clients.
     pub ready: bool,
     /// Whether it is about to stop and should be left out of routes.
@@ -68,7 +71,7 @@ pub struct NodeInfo {
     /// The timeline of that epoch.
     #[serde(default)]
     pub timeline: u64,
-    /// Its log fsync latency in microseconds: the minimum of the last few.
+    /// Its log fsync latency in microseconds: the minimum of the last few, or of its repeated stalls.
     #[serde(default)]
     pub sync_us: Option<u64>,
     /// Its free disk space in bytes, rounded down.
@@ -94,6 +97,12 @@ pub struct NodeInfo {
     pub clock_ms: Option<i64>,
     /// Its replicas, by the number of the Raft group.
     pub replicas: BTreeMap<u16, ReplicaInfo>,
+    /// Why replicas that it should have are closed or fail to open, by the number of the Raft group. It retries them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub failed_replicas: BTreeMap<u16, String>,
+    /// The nodes that do not respond to it. Releases before 0.5.0 do not report them.
+    #[serde(default)]
+    pub unreachable: Option<Vec<String>>,
     /// Its version and supported feature levels.
     #[serde(default)]
     pub program: BinaryVersion,
@@ -119,6 +128,14 @@ pub struct DownloadInfo {
 }
 
 impl NodeInfo {
+    /// Returns why its replica of a Raft group is closed, if it is.
+    pub fn closed(&self, raft_group: u16) -> Option<String> {
+        match self.replicas.get(&raft_group) {
+            Some(replica) => replica.closed.clone(),
+            None => self.failed_replicas.get(&raft_group).cloned(),
+        }
+    }
+
     /// Returns true if clients should move to other nodes.
     pub fn sheds_clients(&self) -> bool {
         self.leaving || self.withdrawn
@@ -345,6 +362,18 @@ impl Peers {
                 let seen = node.seen.read();
                 seen.as_ref().is_some_and(|(_, at)| at.elapsed() < LIVENESS_TIMEOUT)
             })
+    }
+
+    /// Returns the names of the members that are not live.
+    pub fn unreachable(&self) -> Vec<String> {
+        let mut names: Vec<String> = self.nodes.read().keys().cloned().collect();
+        names.retain(|name| !self.is_live(name));
+        names
+    }
+
+    /// Returns whether a member's machine refused the last connection, so that its process is known to be down.
+    pub fn refuses_connections(&self, name: &str) -> bool {
+        self.get(name).is_some_and(|node| node.link.read().is_port_closed())
     }
 
     /// Completes once a member is not live.

@@ -3,6 +3,8 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use flotilla_api::remoting::codes::request;
+use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_e2e::history::Outcome;
 use flotilla_e2e::network::Direction;
 use flotilla_e2e::progress;
@@ -11,7 +13,7 @@ use flotilla_e2e::time_bound;
 use flotilla_e2e::traffic::Attempt;
 
 use super::measurements::Figures;
-use super::scene::{ANSWERED, HEALED, Led, NODES, Scene, refusals};
+use super::scene::{ANSWERED, HEALED, Led, NODES, Scene, TOPIC, refusals};
 
 /// Short ones of each kind of cut, in the long form of the test; a long one comes before them.
 const TRIALS: usize = 2;
@@ -121,4 +123,49 @@ fn partition_between_two_nodes_does_not_stall_the_queues_they_lead() {
     }
     figures.conclude();
     scene.check();
+}
+
+/// Reported for Redpanda as redpanda-data/redpanda#2856.
+#[test]
+fn lasting_partition_between_two_nodes_moves_their_leaderships_to_the_third() -> Result<()> {
+    let Some(scene) = Scene::set() else { return Ok(()) };
+    scene.restore_leaders();
+    let before = scene.leaders();
+    scene.cut("n1", &["n2"], Direction::Both);
+    flotilla_e2e::wait::until("the third node leads every queue", 3 * HEALED, || {
+        Ok(scene.leaders_seen_at(2).iter().all(|led| led.leader == 2).then_some(()))
+    })?;
+    let moved = Instant::now();
+    for Led { queue, .. } in &before {
+        (0..NODES).try_for_each(|node| scene.await_served(node, *queue, moved).map(drop))?;
+    }
+    scene.heal();
+    scene.check();
+    Ok(())
+}
+
+/// Reported as apache/rocketmq#7017.
+#[test]
+fn isolated_node_routes_clients_to_the_other_nodes() -> Result<()> {
+    let Some(scene) = Scene::set() else { return Ok(()) };
+    let begin = scene.isolate("n1", Direction::Both);
+    let address = |node| scene.cluster.remoting(node).to_string();
+    flotilla_e2e::wait::until("the route of n1 has only other nodes", HEALED, || {
+        let request = RemotingCommand::request(request::GET_ROUTEINFO_BY_TOPIC).with_field("topic", TOPIC);
+        let route = scene.cluster.client(0)?.call_ok(request)?;
+        let lists = |node| String::from_utf8_lossy(&route.body).contains(&address(node));
+        Ok((!lists(0) && (lists(1) || lists(2))).then_some(()))
+    })?;
+    scene.heal();
+    flotilla_e2e::wait::until("enough sends for the final check", HEALED, || {
+        let acked = scene
+            .traffic()
+            .since(begin)
+            .iter()
+            .filter(|sent| sent.is_acked())
+            .count();
+        Ok((acked > 1_000).then_some(()))
+    })?;
+    scene.check();
+    Ok(())
 }
