@@ -328,6 +328,7 @@ fn health_fails_from_the_expiry_of_an_intermediate_peer_certificate_until_its_re
     // A process loads no certificate that has expired already, so after a stall the node gets another.
     wait::until("the node's certificate expires", NOTICED_WITHIN, || {
         shell(&directory, &issue("8 seconds"))?;
+        // Outlasts the certificate. Issuing another at every poll would keep it from expiring.
         std::thread::sleep(Duration::from_secs(15));
         Ok(cluster.nodes()[0].logged()?.contains("nor start again").then_some(()))
     })?;
