@@ -128,6 +128,11 @@ pub fn is_system_topic(name: &str) -> bool {
     name.starts_with(SYSTEM_PREFIX) || SYSTEM_TOPICS.contains(&name)
 }
 
+/// Returns whether operators may not configure this topic. Clients write the traces, so their topic is limited like any other.
+pub fn has_fixed_settings(name: &str) -> bool {
+    is_system_topic(name) && name != TRACE_TOPIC
+}
+
 /// Returns whether this is a system topic that rejects messages from clients (code 16).
 pub fn is_send_forbidden(name: &str) -> bool {
     UNSENDABLE_TOPICS.contains(&name)

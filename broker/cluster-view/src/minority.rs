@@ -24,9 +24,7 @@ pub fn other_side(broker: &Broker, nodes: &[NodeView]) -> Option<Vec<NodeView>> 
     if 2 * others.len() <= nodes.len() {
         return None;
     }
-    let groups: Vec<u16> = broker
-        .metadata
-        .read(|metadata| metadata.groups.keys().copied().collect());
+    let groups = broker.directory.group_numbers();
     let has_leader = |group| broker.leaderships.of(group).leader.is_some();
     (!groups.into_iter().any(has_leader)).then_some(others)
 }

@@ -171,20 +171,27 @@ impl PulledQueues {
 
     /// Returns the queues of these topics that clients of this node pull.
     pub fn local(&self, consumer_group: u64, topics: RangeInclusive<u64>, now: Instant) -> Vec<QueueKey> {
-        let leases = self.shard(consumer_group);
-        let valid = leases
-            .range(keys(consumer_group, topics))
-            .filter(|(_, lease)| lease.is_valid(now));
-        valid.map(|(key, _)| key.0).collect()
+        self.valid(consumer_group, topics, now, |key| key.0)
     }
 
     /// Returns the ids of the connections that pull from these topics.
     pub fn connections(&self, consumer_group: u64, topics: RangeInclusive<u64>, now: Instant) -> HashSet<u64> {
+        self.valid(consumer_group, topics, now, |key| key.1)
+    }
+
+    /// Collects one part of the key of each valid lease in these topics.
+    fn valid<T, C: FromIterator<T>>(
+        &self,
+        consumer_group: u64,
+        topics: RangeInclusive<u64>,
+        now: Instant,
+        part: fn(&LeaseKey) -> T,
+    ) -> C {
         let leases = self.shard(consumer_group);
         let valid = leases
             .range(keys(consumer_group, topics))
             .filter(|(_, lease)| lease.is_valid(now));
-        valid.map(|(key, _)| key.1).collect()
+        valid.map(|(key, _)| part(key)).collect()
     }
 
     /// Returns how far each of these connections has pulled its queues, and for how long it has not used them.

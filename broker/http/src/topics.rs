@@ -12,7 +12,7 @@ use flotilla_api::http::{
     Items, Messages, OffsetGap, Queue, QueueSegment, QueueSettings, Queues, Retention, SendLimits, Topic,
     TopicSettings, TopicType,
 };
-use flotilla_api::names::{is_system_topic, validate_topic};
+use flotilla_api::names::{has_fixed_settings, validate_topic};
 use flotilla_cluster_view::{Broker, Directory, RoutingKey, topic_changes};
 use flotilla_config::format_duration;
 use flotilla_controller::feed::Feed;
@@ -202,7 +202,7 @@ async fn put_unless(
     validate_topic(topic).map_err(|error| Problem::malformed(error.to_string()).refused())?;
     // The retention of LMQs is that of their topic.
     let is_lmq_topic = topic == flotilla_api::light::LMQ_TOPIC && broker.directory.topic(topic).is_some();
-    if is_system_topic(topic) && !is_lmq_topic && topic != flotilla_api::names::TRACE_TOPIC {
+    if has_fixed_settings(topic) && !is_lmq_topic {
         return Err(Problem::conflict(format!("{topic} is a system topic")));
     }
     topic_changes::catch_up(broker).await;

@@ -65,7 +65,7 @@ pub struct ReplicaManager {
     broker: Arc<Broker>,
     volume: Volume,
     /// Ends the node with the given reason.
-    fatal: watch::Sender<Option<String>>,
+    displaced: watch::Sender<Option<String>>,
     running: BTreeMap<u16, RunningReplica>,
     /// The shutdown task of the last closed replica, by Raft group. Until it ends, a stalled write may reach the
     /// replica's files, so they must not be opened, replaced or deleted.
@@ -102,11 +102,11 @@ struct ViolationRecord {
 
 impl ReplicaManager {
     /// Creates a manager for the replicas in `volume`.
-    pub fn new(broker: Arc<Broker>, volume: Volume, fatal: watch::Sender<Option<String>>) -> Self {
+    pub fn new(broker: Arc<Broker>, volume: Volume, displaced: watch::Sender<Option<String>>) -> Self {
         Self {
             broker,
             volume,
-            fatal,
+            displaced,
             running: BTreeMap::new(),
             closing: BTreeMap::new(),
             failed: BTreeMap::new(),
@@ -125,7 +125,7 @@ impl ReplicaManager {
     /// Opens, closes and repairs replicas to match the metadata.
     pub async fn reconcile(&mut self) {
         if let Some(reason) = self.volume.loss() {
-            self.fatal.send_replace(Some(reason));
+            self.displaced.send_replace(Some(reason));
             return;
         }
         let (wanted, forced) = assigned_replicas(&self.broker, self.volume.id());

@@ -99,10 +99,7 @@ fn parse_kind(name: &str) -> Result<TopicKind, Failure> {
 /// Handles UPDATE_AND_CREATE_TOPIC. Tools send it to every broker; the repetitions change nothing.
 pub async fn put(broker: &Arc<Broker>, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
     let header = CreateTopicHeader::decode(&request.fields)?;
-    // Clients write the traces, so operators limit them like any other topic.
-    if header.topic != names::TRACE_TOPIC {
-        check_user_topic(header.topic)?;
-    }
+    check_topic_unless(header.topic, names::has_fixed_settings)?;
     topic_changes::change(broker, header.topic, None, |existing| updated_config(existing, &header)).await?;
     Ok(RemotingCommand::response(request, response::SUCCESS))
 }
@@ -119,7 +116,7 @@ pub async fn put_static(broker: &Arc<Broker>, request: &RemotingCommand) -> Resu
         write_queues: queues,
         ..CreateTopicHeader::decode(&request.fields)?
     };
-    check_user_topic(header.topic)?;
+    check_topic_unless(header.topic, names::has_fixed_settings)?;
     topic_changes::change(broker, header.topic, None, |existing| updated_config(existing, &header)).await?;
     Ok(RemotingCommand::response(request, response::SUCCESS))
 }
@@ -128,7 +125,7 @@ pub async fn put_static(broker: &Arc<Broker>, request: &RemotingCommand) -> Resu
 pub async fn put_list(broker: &Arc<Broker>, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
     let list = TopicConfigList::from_bytes(&request.body)?;
     for topic in &list.topics {
-        check_user_topic(&topic.topic_name)?;
+        check_topic_unless(&topic.topic_name, names::has_fixed_settings)?;
     }
     for topic in &list.topics {
         let changes = attribute_changes(&topic.attributes);
@@ -161,8 +158,13 @@ fn attribute_changes(attributes: &BTreeMap<String, String>) -> String {
 }
 
 fn check_user_topic(topic: &str) -> Result<(), Failure> {
+    check_topic_unless(topic, names::is_system_topic)
+}
+
+/// Accepts a valid topic name, unless it is reserved.
+fn check_topic_unless(topic: &str, is_reserved: fn(&str) -> bool) -> Result<(), Failure> {
     check_topic(topic)?;
-    if names::is_system_topic(topic) {
+    if is_reserved(topic) {
         return Err(Failure::invalid(format!(
             "the topic[{topic}] is reserved for the server"
         )));

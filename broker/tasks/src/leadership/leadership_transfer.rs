@@ -66,12 +66,16 @@ pub async fn transfer_one(broker: &Broker, turn: usize, reason: &str, better: im
     else {
         return;
     };
-    if !may_transfer(&broker.replicas) {
-        return;
+    if may_transfer(&broker.replicas) {
+        transfer(&replica, Some(&to), reason).await;
     }
+}
+
+/// Transfers a leadership to `to`, or else to the most advanced voter, and logs why.
+pub async fn transfer(replica: &Replica, to: Option<&str>, reason: &str) {
     let name = &replica.name;
     warn!(group = name, to, reason, "node is degraded; transferring leadership");
-    if let Err(error) = replica.group.transfer_leader(Some(&to)).await {
+    if let Err(error) = replica.group.transfer_leader(to).await {
         warn!(group = name, %error, "failed to transfer leadership");
     }
 }

@@ -27,13 +27,13 @@ pub fn is_reached_by_all(nodes: &[NodeView], name: &str) -> bool {
     })
 }
 
-/// Returns whether all nodes reach the node `name`, and it reaches all others that this node reaches.
-pub fn can_take_over(nodes: &[NodeView], name: &str) -> bool {
+/// Returns whether the node `name` reaches all others that this node reaches.
+pub fn reaches_all(nodes: &[NodeView], name: &str) -> bool {
     let Some(candidate) = nodes.iter().find(|node| node.name == name) else {
         return false;
     };
     let mut others = nodes.iter().filter(|node| node.live && !node.is_local);
-    is_reached_by_all(nodes, name) && others.all(|other| reaches(candidate, other) == Some(true))
+    others.all(|other| reaches(candidate, other) == Some(true))
 }
 
 #[cfg(test)]
@@ -62,7 +62,9 @@ mod tests {
 
     /// Returns the nodes that `n1` would hand over to.
     fn successors(nodes: &[NodeView]) -> Vec<&'static str> {
-        let better = ["n2", "n3"].into_iter().filter(|name| can_take_over(nodes, name));
+        let better = ["n2", "n3"]
+            .into_iter()
+            .filter(|name| is_reached_by_all(nodes, name) && reaches_all(nodes, name));
         better.filter(|_| !is_reached_by_all(nodes, "n1")).collect()
     }
 

@@ -5,10 +5,9 @@ use std::time::Duration;
 
 use flotilla_cluster_view::Broker;
 use flotilla_process::runner::{Next, Outcome, Schedule, Task};
-use tracing::warn;
 
-use super::leadership_transfer::transfer_one;
-use super::reachability::{can_take_over, is_reached_by_all};
+use super::leadership_transfer::{transfer, transfer_one};
+use super::reachability::{is_reached_by_all, reaches_all};
 
 /// Interval between checks.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -33,7 +32,7 @@ impl Task<Broker> for ReachabilityCheck {
         if self.cut_off_checks >= CUT_OFF_CHECKS {
             self.transfers += 1;
             let reason = "other nodes cannot connect to it; check the network and the firewall for its peer port";
-            transfer_one(broker, self.transfers, reason, |node| can_take_over(&nodes, node)).await;
+            transfer_one(broker, self.transfers, reason, |node| reaches_all(&nodes, node)).await;
         }
         let is_alone = nodes.iter().all(|node| node.is_local || !node.live);
         self.alone_checks = if is_alone { self.alone_checks + 1 } else { 0 };
@@ -54,12 +53,6 @@ async fn give_way(broker: &Broker) {
             continue;
         }
         let reason = "only heartbeats reach the other nodes; check the network and its MTU";
-        warn!(
-            group = replica.name,
-            reason, "node is degraded; transferring leadership"
-        );
-        if let Err(error) = replica.group.transfer_leader(None).await {
-            warn!(group = replica.name, %error, "failed to transfer leadership");
-        }
+        transfer(&replica, None, reason).await;
     }
 }
