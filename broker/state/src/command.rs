@@ -114,7 +114,7 @@ pub enum Command {
     /// Stores consumer offsets. Offsets for unknown topics or queues are skipped; the command is rejected if none
     /// remain.
     UpdateConsumerOffsets(Vec<OffsetUpdate>),
-    /// Stores the consumer offset of a pull, unless the stored one is no longer `from`.
+    /// Stores the consumer offset of a pull, unless the stored one is no longer `from`, which may be [`NO_OFFSET`](crate::NO_OFFSET).
     AdvanceOffset { update: OffsetUpdate, from: i64 },
     /// Stores consumer offsets that running consumers must adopt: see `resets.rs`.
     ResetConsumerOffsets {

@@ -37,7 +37,7 @@ impl ConsumerOffsets {
     }
 
     /// Returns whether the limit on consumer offsets is reached.
-    pub(super) fn is_full(&self) -> bool {
+    pub fn is_full(&self) -> bool {
         self.len() >= CONSUMER_OFFSETS_MAX
     }
 

@@ -102,6 +102,9 @@ const COUNTERS_VERSION: u8 = 1;
 /// Version of the counters once a limit of unique keys was logged.
 const COUNTERS_WITH_LIMIT_VERSION: u8 = 2;
 
+/// Stands for a missing consumer offset in [`Command::AdvanceOffset`].
+pub const NO_OFFSET: i64 = -1;
+
 /// The replicated state of a Raft group, excluding the indexes that locate messages.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct State {
@@ -176,7 +179,7 @@ impl State {
                 } = &update;
                 // A queue that has moved is refused, so that the commit follows it.
                 let is_open = self.topics.queue(topic, *queue).is_some();
-                match is_open && self.consumer_offsets.get(group, topic, *queue) != Some(from) {
+                match is_open && self.consumer_offsets.get(group, topic, *queue).unwrap_or(NO_OFFSET) != from {
                     true => Reply::Done,
                     false => self.update_consumer_offsets(&[update], None, effects),
                 }

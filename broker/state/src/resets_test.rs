@@ -71,6 +71,20 @@ fn offset_of_a_pull_yields_to_later_commits_resets_and_deletions() {
 }
 
 #[test]
+fn start_offset_is_stored_only_where_there_is_none() {
+    let start = || Command::AdvanceOffset {
+        update: offset_update("G", "T", 1, 0),
+        from: crate::NO_OFFSET,
+    };
+    let mut bench = owning();
+    bench.apply(start());
+    assert_eq!(stored(&bench), (Some(40), None));
+    bench.apply(forget_group("G", true));
+    bench.apply(start());
+    assert_eq!(stored(&bench), (Some(0), None));
+}
+
+#[test]
 fn end_reset_clears_pending_reset() {
     let mut bench = owning();
     bench.apply(reset(7));

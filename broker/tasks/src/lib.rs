@@ -1,5 +1,6 @@
 //! Background tasks. Most run for each replica, and work only on the leader of its Raft group; [`spawn`] lists them.
 
+mod added_queues;
 pub mod backup;
 pub mod bucket_proof;
 pub mod cluster_health;

@@ -16,8 +16,8 @@ use crate::retention::{
     archive_compaction, future_timestamps, log_reclaim, log_retention, paged_compaction, tiering, topic_retention,
 };
 use crate::{
-    backup, bucket_proof, cluster_health, compaction, cutover, disk_pressure, light_queues, links, queue_moves,
-    recovery, send_throttle, stuck_resets, topic_uses, unique_key_limit, waiting,
+    added_queues, backup, bucket_proof, cluster_health, compaction, cutover, disk_pressure, light_queues, links,
+    queue_moves, recovery, send_throttle, stuck_resets, topic_uses, unique_key_limit, waiting,
 };
 
 /// Starts the tasks that nodes and controllers both need to serve clients.
@@ -75,6 +75,7 @@ pub fn for_replica(tasks: &mut TaskGroup, scope: &Arc<OnReplica>) {
     tasks.start(scope, unique_key_limit::UniqueKeyLimit);
     tasks.start(scope, stuck_resets::StuckResets::default());
     tasks.start(scope, topic_uses::TopicUses::default());
+    tasks.start(scope, added_queues::AddedQueues::default());
     if scope.broker.settings.log.scrub_seconds > 0 {
         tasks.start(scope, scrub::LogScrub::default());
         tasks.start(scope, scrub::StateScrub::default());

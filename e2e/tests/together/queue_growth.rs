@@ -14,7 +14,7 @@ use flotilla_e2e::grpc_clients::{GrpcClient, Language, Program, long_timeout};
 use flotilla_e2e::mqadmin::{End, Mqadmin};
 use flotilla_e2e::network::{self, Direction};
 use flotilla_e2e::pop::{PopAsk, Popper};
-use flotilla_e2e::requests::consumer_group_request;
+use flotilla_e2e::requests::{consumer_data, consumer_group_request, heartbeat_request};
 use flotilla_e2e::{admin, grpc_flows, moves, wait};
 use serde_json::{Value, json};
 
@@ -218,5 +218,41 @@ fn a_node_with_stale_metadata_cannot_send_a_moved_key_to_its_old_queue() -> Resu
     assert_fenced()?;
     cluster.network()?.heal()?;
     assert_eq!(send(&cluster, 2, MOVING, "third"), 1);
+    Ok(())
+}
+
+/// Reported as apache/rocketmq#9307.
+#[test]
+fn stopped_subscriber_keeps_the_backlog_of_an_added_queue_through_expiry_and_failover() -> Result<()> {
+    let mut cluster = Cluster::start(3)?;
+    put_topic(&cluster, &json!({ "queues": 1 }))?;
+    let mut member = cluster.client(0)?;
+    member.call_ok(consumer_group_request("stopped", json!({})))?;
+    member.call_ok(heartbeat_request("one", &[consumer_data("stopped", TOPIC, "*")], &[]))?;
+
+    // The member never pulls or commits. It stays for now, because its subscription is recorded with a delay.
+    put_topic(&cluster, &json!({ "queues": 2 }))?;
+    let mut client = cluster.client(0)?;
+    let offset = wait::until("a start offset", SOON, || client.consumer_offset("stopped", TOPIC, 1))?;
+    assert_eq!(offset, 0);
+    drop(member);
+    client.send(TOPIC, 1, "expires")?;
+    put_topic(&cluster, &json!({ "retention": { "time": "1s" } }))?;
+    wait::until("the expiry", SOON, || {
+        Ok((client.min_offset(TOPIC, 1)? == 1).then_some(()))
+    })?;
+    put_topic(&cluster, &json!({ "retention": { "time": "1h" } }))?;
+    cluster.kill(cluster.leader_but_first(&cluster.owner(TOPIC, 1)?)?)?;
+    cluster.leaders()?;
+    client.send(TOPIC, 1, "retained")?;
+
+    let mut popper = Popper::over(cluster.client(0)?);
+    let from_the_end = PopAsk {
+        queue: 1,
+        from_first: false,
+        ..PopAsk::new(TOPIC, "stopped")
+    };
+    let popped = wait::until("a message", SOON, || Ok(popper.pop(&from_the_end)?.pop()))?;
+    assert_eq!(popped.body, "retained");
     Ok(())
 }
