@@ -40,6 +40,8 @@ pub enum FindingKind {
     Unchecked,
     /// A Raft group has fewer than three replicas.
     Replicas,
+    /// The nodes have different retention settings.
+    Retention,
     /// There are fewer than three controllers.
     Controllers,
     /// The loss of one machine leaves a Raft group or the controllers without a quorum.

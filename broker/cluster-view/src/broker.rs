@@ -23,6 +23,7 @@ use flotilla_replica::tiers::cache::BlockCache;
 use flotilla_replica::{Replica, Replicas};
 use flotilla_state::limits::UNIQUE_KEYS_MAX;
 use flotilla_transport::peer::Peers;
+use flotilla_transport::peer::Retention;
 use flotilla_transport::peer::controllers::ControllerClient;
 use rand::seq::IndexedRandom;
 
@@ -149,7 +150,21 @@ impl Broker {
 
     /// Returns the retention of topics without their own. It is a node setting, so a controller does not know it.
     pub fn default_retention_ms(&self) -> Option<u64> {
-        (!self.is_controller).then(|| self.settings.policy.retention_ms())
+        (!self.is_controller).then(|| self.retention().ms)
+    }
+
+    /// Returns this node's own retention settings.
+    pub fn configured_retention(&self) -> Retention {
+        Retention {
+            ms: self.settings.policy.retention_ms(),
+            bytes: self.settings.policy.retention_bytes,
+        }
+    }
+
+    /// Returns the retention in force: the longest that a node has. A leader's expiry deletes on all replicas, so one node with an
+    /// outdated configuration must not decide it.
+    pub fn retention(&self) -> Retention {
+        self.peers.longest_retention(self.configured_retention())
     }
 
     /// Returns a queue's end offset as far as this node knows. It is at least the start of the open segment.

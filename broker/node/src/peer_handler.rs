@@ -141,6 +141,7 @@ pub fn own_info(broker: &Broker) -> NodeInfo {
         unique_keys_max: Some(broker.replicas.unique_keys_max() as u64),
         clock_ms: Some(wall_ms()),
         unreachable: Some(broker.peers.unreachable()),
+        retention: Some(broker.configured_retention()),
         program: BinaryVersion::own(),
         ..cluster_health::with_storage(broker, known.unwrap_or_default())
     }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use flotilla_api::http::{Cluster, Finding, FindingKind, Member, ProcessReport, RaftGroup, Role};
 use flotilla_controller::protocol::BackupStatus;
+use flotilla_transport::peer::Retention;
 
 /// The fewest voters that have a quorum after one of them fails.
 const VOTERS_MIN: usize = 3;
@@ -155,6 +156,7 @@ pub(super) fn find(facts: &Facts) -> Vec<Finding> {
     all.extend(PROCESS_CHECKS.iter().flat_map(|check| check.run(facts)));
     all.extend(backup(facts));
     all.extend(free_space(facts));
+    all.extend(retention(facts));
     all.extend(upgrade(&facts.cluster));
     all.extend(facts.is_restoring.then(unfinished_restore));
     all
@@ -403,16 +405,44 @@ fn backup(facts: &Facts) -> Option<Finding> {
     Some(finding(FindingKind::Backup, message, risk, remedy))
 }
 
+fn retention(facts: &Facts) -> Option<Finding> {
+    let settings = reported(&facts.nodes).map(|(name, report)| ((report.retention_ms, report.retention_bytes), name));
+    let describe = |((ms, bytes), nodes): ((u64, u64), Vec<&str>)| {
+        let limit = if bytes == 0 {
+            String::new()
+        } else {
+            format!(" and {bytes} bytes")
+        };
+        format!("{} hours{limit} on {}", ms / 3_600_000, list(&nodes))
+    };
+    let distinct: Vec<String> = by_key(settings).into_iter().map(describe).collect();
+    (distinct.len() > 1).then(|| {
+        finding(
+            FindingKind::Retention,
+            format!("The retention is {}.", distinct.join(", but ")),
+            "The largest values apply, so disks can fill. A node that restarts while those nodes are down deletes sooner.",
+            "Give all nodes the same `policy.retention_hours` and `policy.retention_bytes`.",
+        )
+    })
+}
+
 /// Returns the bytes that a node keeps of a Raft group once this traffic has lasted for the whole retention time.
-fn retained_bytes(traffic: &[Traffic], node: &ProcessReport) -> u64 {
+fn retained_bytes(traffic: &[Traffic], retention: Retention) -> u64 {
     let of_queue = |queue: &Traffic| {
-        let seconds = queue.kept_ms.unwrap_or(node.retention_ms) as f64 / 1e3;
+        let seconds = queue.kept_ms.unwrap_or(retention.ms) as f64 / 1e3;
         ((queue.bytes_per_second * seconds) as u64).min(queue.bytes_max.unwrap_or(u64::MAX))
     };
     let bytes = traffic.iter().map(of_queue).fold(0, u64::saturating_add);
-    match node.retention_bytes {
+    match retention.bytes {
         0 => bytes,
         limit => bytes.min(limit),
+    }
+}
+
+fn retention_of(report: &ProcessReport) -> Retention {
+    Retention {
+        ms: report.retention_ms,
+        bytes: report.retention_bytes,
     }
 }
 
@@ -420,11 +450,13 @@ fn free_space(facts: &Facts) -> Vec<Finding> {
     let groups = &facts.cluster.groups;
     let mut all = Vec::new();
     for (name, report) in reported(&facts.nodes).filter(|(_, report)| report.disk.error.is_none()) {
+        let others = reported(&facts.nodes).map(|(_, other)| retention_of(other));
+        let retention = others.fold(retention_of(report), Retention::union);
         let (mut needed, mut capacity) = (0_u64, report.disk.usable_bytes + report.disk.archive_bytes);
         let is_here = |group: &&RaftGroup| group.members.iter().any(|member| member.node == name);
         for group in groups.iter().filter(is_here) {
             let traffic = facts.traffic.get(&group.number).map_or(&[][..], Vec::as_slice);
-            needed = needed.saturating_add(retained_bytes(traffic, report));
+            needed = needed.saturating_add(retained_bytes(traffic, retention));
             capacity += group.commitlog.bytes;
         }
         if needed > capacity {

@@ -199,7 +199,13 @@ fn a_shorter_retention_or_a_size_limit_makes_traffic_fit() {
     let remedies: [Change; 5] = [
         |facts| queue(facts).kept_ms = Some(HOUR_MS),
         |facts| queue(facts).bytes_max = Some(1 << 30),
-        |facts| process(facts, "n2").retention_bytes = 1 << 30,
+        |facts| {
+            facts
+                .nodes
+                .values_mut()
+                .flatten()
+                .for_each(|node| node.retention_bytes = 1 << 30)
+        },
         // Messages that are stored already take space that the new ones will get.
         |facts| facts.cluster.groups[0].commitlog.bytes = 30_000_000_000,
         |facts| process(facts, "n2").disk.archive_bytes = 30_000_000_000,
@@ -222,4 +228,15 @@ fn settings_that_a_process_does_not_use_and_a_daily_backup_are_no_findings() {
     backup(&mut facts).age_ms = Some(25 * HOUR_MS);
     process(&mut facts, "n1").open_files_max = None;
     assert_eq!(find(&facts), []);
+}
+
+/// Reported as apache/rocketmq#1868.
+#[test]
+fn node_with_another_retention_is_named() {
+    let mut facts = fit();
+    process(&mut facts, "n3").retention_ms = HOUR_MS;
+    let found = find(&facts);
+    let is_expected =
+        matches!(&found[..], [one] if one.kind == FindingKind::Retention && one.message.contains("1 hours on n3, but"));
+    assert!(is_expected, "{found:#?}");
 }

@@ -40,7 +40,7 @@ pub fn describe_group(broker: &Broker, replica: &Replica) -> RaftGroup {
         let group = metadata.groups.get(&replica.number);
         group.map(|group| group.preferred.clone())
     });
-    let kept = replica.state.sealed_retention(broker.settings.policy.retention_ms());
+    let kept = replica.state.sealed_retention(broker.retention().ms);
     RaftGroup {
         name: replica.name.clone(),
         number: replica.number,

@@ -42,7 +42,7 @@ pub fn without_orphans(
     mut unused: Vec<String>,
     before_recovery: &BTreeMap<String, u64>,
 ) -> Vec<String> {
-    let default_ms = broker.settings.policy.retention_ms();
+    let default_ms = broker.retention().ms;
     let retention_ms: BTreeMap<u64, u64> = broker.metadata.read(|metadata| {
         let topics = metadata.topics.values();
         topics

@@ -186,10 +186,7 @@ async fn settle(broker: &Broker, replica: &Replica, group: &RaftGroup) -> Result
 /// can arrive, because it has no open queues. Its nodes then delete its data.
 async fn end_if_empty(broker: &Broker, replica: &Replica, group: &RaftGroup) {
     let is_empty = || {
-        let kept = replica
-            .state
-            .sealed_retention(broker.settings.policy.retention_ms())
-            .segments;
+        let kept = replica.state.sealed_retention(broker.retention().ms).segments;
         kept == 0 && replica.state.waiting_count().0 == 0
     };
     let number = replica.number;

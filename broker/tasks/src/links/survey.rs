@@ -321,7 +321,7 @@ impl Survey {
                 );
             }
         };
-        let (known, default_ms) = (last.unwrap_or(here), broker.settings.policy.retention_ms());
+        let (known, default_ms) = (last.unwrap_or(here), broker.retention().ms);
         let lowers_time = followed.kept_for_ms(default_ms) < here.kept_for_ms(default_ms);
         let lowers_bytes = followed.retention_bytes.unwrap_or(u64::MAX) < here.retention_bytes.unwrap_or(u64::MAX);
         // The limits of another topic with this name, or of a site that has failed, must not delete the only copy of messages.

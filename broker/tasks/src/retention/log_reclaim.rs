@@ -102,11 +102,7 @@ async fn reclaim_oldest(
     };
     let last = file.last_index;
     let clock = &replica.clock;
-    let expiry_ms = expiry_cutoff_ms(
-        clock.allows_expiry(),
-        clock.now_ms(),
-        broker.settings.policy.retention_ms(),
-    );
+    let expiry_ms = expiry_cutoff_ms(clock.allows_expiry(), clock.now_ms(), broker.retention().ms);
     let waiting = carry::count(replica, last, expiry_ms).await?;
     let inputs = (last, replica.state.unarchived_fingerprint(last), waiting);
     let mut left = None;

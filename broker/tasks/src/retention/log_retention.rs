@@ -287,7 +287,7 @@ impl LogRetention {
         let Some(point) = log.by_disk(&file_ends) else {
             return Ok(());
         };
-        let (clock, retention_ms) = (&replica.clock, broker.settings.policy.retention_ms());
+        let (clock, retention_ms) = (&replica.clock, broker.retention().ms);
         let ended_ms = expiry_cutoff_ms(clock.allows_expiry(), clock.now_ms(), retention_ms);
         let waiting = carry::count(replica, point, ended_ms).await?;
         let carried = carry::estimate_bytes(replica, point, waiting).await?;
@@ -343,14 +343,14 @@ fn extent_of(replica: &Replica) -> LogExtent {
 
 /// Trims the messages beyond the limits of time and size. Returns false if more remain.
 async fn expire(broker: &Broker, replica: &Arc<Replica>) -> io::Result<bool> {
-    let (policy, reader) = (broker.settings.policy, replica.clone());
+    let (retention, reader) = (broker.retention(), replica.clone());
     // This reads the index of every queue, so keep it off the threads that serve clients.
     let point = blocking::spawn(move || {
         let tells_age = reader.clock.allows_expiry();
         let now_ms = reader.clock.now_ms();
-        let ended_ms = expiry_cutoff_ms(tells_age, now_ms, policy.retention_ms());
+        let ended_ms = expiry_cutoff_ms(tells_age, now_ms, retention.ms);
         let by_time = match tells_age {
-            true => reader.state.trim_point(now_ms, policy.retention_ms())?,
+            true => reader.state.trim_point(now_ms, retention.ms)?,
             false => None,
         };
         let forgets = by_time.is_some_and(|point| point.forgets);
@@ -361,8 +361,8 @@ async fn expire(broker: &Broker, replica: &Arc<Replica>) -> io::Result<bool> {
             by_time.map(|point| waits_from.map_or(point, |place| point.min(place.log_index().saturating_sub(1))));
         let reclaim_bytes = reader.reclaim_bytes.load(Ordering::Relaxed);
         let log = extent_of(&reader);
-        let kept = log.without_transient(&reader.group.log_files(), reclaim_bytes.min(policy.retention_bytes));
-        let by_bytes = kept.by_bytes(policy.retention_bytes);
+        let kept = log.without_transient(&reader.group.log_files(), reclaim_bytes.min(retention.bytes));
+        let by_bytes = kept.by_bytes(retention.bytes);
         // A half message that has expired is rolled back before it is trimmed.
         let is_undecided = reader.state.waiting_count().1 > 0;
         // A few entries can hold many bytes.

@@ -169,7 +169,7 @@ async fn measure(replica: &Replica, known: &mut MeasuredTopic, topics: usize) ->
 }
 
 async fn expire_messages(broker: &Broker, replica: &Arc<Replica>, measured: &[MeasuredTopic]) -> io::Result<()> {
-    let (reader, default_ms) = (replica.clone(), broker.settings.policy.retention_ms());
+    let (reader, default_ms) = (replica.clone(), broker.retention().ms);
     // This reads the queue index, so keep it off the threads that serve clients.
     let expired = blocking::spawn(move || match reader.clock.allows_expiry() {
         true => reader.state.expired(reader.clock.now_ms(), default_ms),

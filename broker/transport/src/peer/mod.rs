@@ -36,7 +36,7 @@ pub use handshake::{Channel, HandshakeRefusal, Hello};
 pub use link::PeerLink;
 pub use listener::serve_peers;
 pub use stream::{PeerReceiver, PeerSender};
-pub use table::{DigestInfo, DownloadInfo, NodeInfo, NodeView, Peers, ReplicaInfo, calls_identity};
+pub use table::{DigestInfo, DownloadInfo, NodeInfo, NodeView, Peers, ReplicaInfo, Retention, calls_identity};
 pub use transport::PeerTransport;
 
 use flotilla_process::timeouts::ShortTimeout;

@@ -103,6 +103,9 @@ pub struct NodeInfo {
     /// The nodes that do not respond to it. Releases before 0.5.0 do not report them.
     #[serde(default)]
     pub unreachable: Option<Vec<String>>,
+    /// Its retention settings. Releases before 0.5.0 do not report them.
+    #[serde(default)]
+    pub retention: Option<Retention>,
     /// Its version and supported feature levels.
     #[serde(default)]
     pub program: BinaryVersion,
@@ -115,6 +118,25 @@ pub struct NodeInfo {
     /// Its certificates that have expired or soon will.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ending_certificates: Vec<EndingCertificate>,
+}
+
+/// A node's `policy.retention_hours` and `policy.retention_bytes`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Retention {
+    pub ms: u64,
+    /// 0 stands for no limit.
+    pub bytes: u64,
+}
+
+impl Retention {
+    /// Returns the limits that keep every message that either keeps.
+    pub fn union(self, other: Self) -> Self {
+        let is_limited = self.bytes > 0 && other.bytes > 0;
+        Self {
+            ms: self.ms.max(other.ms),
+            bytes: if is_limited { self.bytes.max(other.bytes) } else { 0 },
+        }
+    }
 }
 
 /// The progress of a Raft group's download from a backup.
@@ -364,6 +386,13 @@ impl Peers {
             })
     }
 
+    /// Returns the limits that keep whatever `own` or the last report of any member keeps, also of one that is down now.
+    pub fn longest_retention(&self, own: Retention) -> Retention {
+        let nodes = self.nodes.read();
+        let reported = nodes.values().filter_map(|node| node.seen.read().as_ref()?.0.retention);
+        reported.fold(own, Retention::union)
+    }
+
     /// Returns the names of the members that are not live.
     pub fn unreachable(&self) -> Vec<String> {
         let mut names: Vec<String> = self.nodes.read().keys().cloned().collect();
@@ -587,5 +616,37 @@ impl Peers {
             }
             was_live = is_live;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use flotilla_process::metrics::Metrics;
+
+    use super::*;
+
+    /// Reported as apache/rocketmq#1868.
+    #[test]
+    fn retention_is_the_longest_that_a_member_has_reported() {
+        let peers = Peers::new("n1", [0; 16], PeerTls::disabled(Arc::new(Metrics::new())));
+        let set_members =
+            |names: &[&str]| peers.set_members(names.iter().map(|name| ((*name).to_owned(), String::new())));
+        let report = |name: &str, retention| {
+            let info = NodeInfo {
+                retention,
+                ..NodeInfo::default()
+            };
+            *peers.get(name).unwrap().seen.write() = Some((info, Instant::now()));
+        };
+        let of = |ms, bytes| Retention { ms, bytes };
+        set_members(&["n1", "n2", "n3"]);
+        report("n2", None);
+        assert_eq!(peers.longest_retention(of(1, 50)), of(1, 50));
+        report("n2", Some(of(720, 10)));
+        assert_eq!(peers.longest_retention(of(1, 50)), of(720, 50));
+        report("n3", Some(of(2, 0)));
+        assert_eq!(peers.longest_retention(of(1, 50)), of(720, 0));
+        set_members(&["n1"]);
+        assert_eq!(peers.longest_retention(of(1, 50)), of(1, 50));
     }
 }
