@@ -232,11 +232,20 @@ fn missing_targets(
 }
 
 fn missing_groups(metadata: &Metadata) -> Option<Operation> {
-    placement::lacks_room_for_groups(metadata).then(|| {
-        let replicas = metadata.cluster.policy.replicas;
+    let (replicas, nodes) = (metadata.cluster.policy.replicas, metadata.nodes.len());
+    let (message, remedy) = if metadata.groups.is_empty() && nodes < replicas {
+        let message = format!("The cluster cannot store messages: {nodes} of {replicas} nodes have registered.");
+        (
+            message,
+            "Start more nodes, or lower `policy.replicas` on the controllers.",
+        )
+    } else if placement::lacks_room_for_groups(metadata) {
         let message = format!("A Raft group cannot be created: fewer than {replicas} nodes have room.");
-        Operation::new("groups".to_owned(), "", message, FREE_SPACE).reported_after(Duration::ZERO)
-    })
+        (message, FREE_SPACE)
+    } else {
+        return None;
+    };
+    Some(Operation::new("groups".to_owned(), "", message, remedy).reported_after(Duration::ZERO))
 }
 
 fn recovery(metadata: &Metadata, observed: &Observed, number: u16) -> Option<Operation> {

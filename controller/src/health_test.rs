@@ -197,3 +197,16 @@ fn queue_moves_drains_and_recoveries_stall() {
     ];
     assert_eq!(cluster.stalled(60), expected);
 }
+
+/// Reported as apache/rocketmq#6586.
+#[test]
+fn cluster_without_enough_nodes_for_a_raft_group_says_so() {
+    let mut cluster = Cluster::new();
+    cluster.state = Controllers::new(Policy::default());
+    cluster.apply(register("n1", "n1"));
+    let expected = "The cluster cannot store messages: 1 of 3 nodes have registered.";
+    assert_eq!(cluster.stalled(0), [expected]);
+    cluster.apply(register("n2", "n2"));
+    cluster.apply(register("n3", "n3"));
+    assert_eq!(cluster.stalled(0), NONE);
+}

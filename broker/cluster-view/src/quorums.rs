@@ -2,7 +2,7 @@
 //!
 //! A node that is down looks like one that is lost for good. So the advice names both remedies, the safe one first.
 
-use flotilla_controller::metadata::RaftGroup;
+use flotilla_controller::metadata::{Metadata, RaftGroup};
 use flotilla_replica::quorum;
 use flotilla_transport::peer::ReplicaInfo;
 
@@ -20,6 +20,8 @@ pub struct LostQuorum {
     pub down: Vec<String>,
     /// The nodes of its replicas that respond, but have lost their data and so their vote.
     pub empty: Vec<String>,
+    /// A peer address that one of the nodes that do not respond shares with another node.
+    pub shared_address: Option<String>,
 }
 
 impl LostQuorum {
@@ -57,18 +59,22 @@ impl LostQuorum {
             group: group.name.clone(),
             down,
             empty,
+            shared_address: None,
         })
     }
 
     /// Returns the problem and its remedy in one line.
     pub fn message(&self) -> String {
-        let Self { group, down, empty } = self;
+        let Self { group, down, empty, .. } = self;
+        let check = self.shared_address.as_ref().map_or_else(String::new, |address| {
+            format!("several nodes registered the same address, {address}, so check their `listen` and `advertise`; if they are down, ")
+        });
         match (down.join(", "), empty.join(", ")) {
             (down, empty) if down.is_empty() => format!(
                 "quorum lost: {group} has no leader, and its replicas on {empty} have no data; run `flotilla cluster recover`"
             ),
             (down, _) => format!(
-                "quorum lost: {group} has no leader; start {down}, or run `flotilla cluster recover --lost-nodes {}` if their \
+                "quorum lost: {group} has no leader; {check}start {down}, or run `flotilla cluster recover --lost-nodes {}` if their \
                  data is lost for good",
                 down.replace(' ', "")
             ),
@@ -87,7 +93,16 @@ pub fn lost(broker: &Broker, number: u16) -> Option<LostQuorum> {
     let local = broker.replicas.get(number);
     replicas.extend(local.map(|replica| (broker.node.clone(), replica.info())));
     let leader = broker.leaderships.of(number).leader;
-    LostQuorum::of(&group, &replicas, leader.as_deref(), |node| broker.peers.is_live(node))
+    let mut lost = LostQuorum::of(&group, &replicas, leader.as_deref(), |node| broker.peers.is_live(node))?;
+    lost.shared_address = broker.metadata.read(|metadata| shared_address(metadata, &lost.down));
+    Some(lost)
+}
+
+/// Returns a peer address that one of `nodes` shares with another node. Such a node cannot be reached even if it runs.
+fn shared_address(metadata: &Metadata, nodes: &[String]) -> Option<String> {
+    let mut addresses = nodes.iter().filter_map(|name| Some(&metadata.nodes.get(name)?.peer));
+    let is_shared = |address: &&String| metadata.nodes.values().filter(|node| node.peer == **address).count() > 1;
+    addresses.find(is_shared).cloned()
 }
 
 /// Returns the losses of all Raft groups.
@@ -99,7 +114,7 @@ pub fn all_lost(broker: &Broker) -> Vec<LostQuorum> {
 #[cfg(test)]
 mod tests {
     use flotilla_controller::metadata::Replica;
-    use flotilla_controller::testing::raft_group;
+    use flotilla_controller::testing::{Controllers, raft_group, register};
 
     use super::*;
 
@@ -153,6 +168,31 @@ mod tests {
             empty.contains("n2, n3 have no data; run `flotilla cluster recover`"),
             "{empty}"
         );
+    }
+
+    /// Reported for etcd as etcd-io/etcd#2652.
+    #[test]
+    fn nodes_with_the_same_address_are_not_simply_called_down() {
+        let mut controllers = Controllers::new(Default::default());
+        for node in ["n1", "n2", "n3"] {
+            controllers.apply(register(node, node));
+        }
+        let (mut metadata, down) = (controllers.metadata().clone(), vec!["n2".to_owned()]);
+        for (name, node) in &mut metadata.nodes {
+            node.peer = format!("{name}:10912");
+        }
+        assert_eq!(shared_address(&metadata, &down), None);
+        for node in metadata.nodes.values_mut() {
+            node.peer = "127.0.0.1:10912".to_owned();
+        }
+        let lost = LostQuorum {
+            group: "g1".to_owned(),
+            shared_address: shared_address(&metadata, &down),
+            down,
+            empty: Vec::new(),
+        };
+        let expected = "the same address, 127.0.0.1:10912, so check their `listen` and `advertise`";
+        assert!(lost.message().contains(expected), "{}", lost.message());
     }
 
     #[test]

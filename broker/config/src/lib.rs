@@ -580,6 +580,9 @@ mod tests {
             ("[fd00::5]:9876", "fd00::5"),
             ("[fd00::5]", "fd00::5"),
             ("fd00::5:9876", "fd00::5:9876"),
+            // Reported for Redpanda as redpanda-data/redpanda#12395.
+            ("0.0.0.0", ""),
+            ("[::]:10911", ""),
         ] {
             let settings = load(&format!("{CONTROLLERS}advertise = '{given}'")).unwrap();
             assert_eq!(settings.advertise, host);

@@ -1,6 +1,6 @@
 //! Parses and validates the names and addresses in a configuration.
 
-use std::net::Ipv6Addr;
+use std::net::{IpAddr, Ipv6Addr};
 
 /// A controller and the address of its controller port.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,13 +59,16 @@ pub fn advertise_fault(advertise: &str) -> Option<String> {
     })
 }
 
-/// Removes the brackets of an IPv6 address, and a port that the process listens on anyway.
+/// Removes the brackets of an IPv6 address, and a port that the process listens on anyway. A wildcard address leads every caller to its
+/// own machine, so it counts as unset.
 pub(super) fn normalize_advertise(advertise: &mut String, own_ports: &[u16]) {
     let host = match split_address(advertise) {
         Some((host, port)) if own_ports.contains(&port) && !is_host(advertise) => host,
         _ => advertise.as_str(),
     };
-    *advertise = without_brackets(host).to_owned();
+    let host = without_brackets(host);
+    let is_wildcard = host.parse().is_ok_and(|address: IpAddr| address.is_unspecified());
+    *advertise = if is_wildcard { "" } else { host }.to_owned();
 }
 
 /// Splits entries that hold several values, as RocketMQ's `a:9876;b:9876` does.

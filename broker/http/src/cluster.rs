@@ -18,7 +18,11 @@ use super::upgrade;
 
 /// `GET /v1/cluster`.
 pub async fn cluster(broker: &Arc<Broker>) -> ReadResult<Cluster> {
-    let (groups, controllers) = tokio::join!(raft_groups::all_groups(broker), upgrade::poll_controllers(broker));
+    let (groups, controllers, strangers) = tokio::join!(
+        raft_groups::all_groups(broker),
+        upgrade::poll_controllers(broker),
+        controllers::stranger_warnings(broker)
+    );
     let upgrade = upgrade::upgrade_status(broker, &controllers);
     let (id, feature_level) = broker.metadata.read(|metadata| {
         let cluster = &metadata.cluster;
@@ -33,6 +37,7 @@ pub async fn cluster(broker: &Arc<Broker>) -> ReadResult<Cluster> {
     warnings.extend(ending.into_iter().map(certificates::warning));
     warnings.extend(controllers::policy_warning(broker, &controllers));
     warnings.extend(controllers::outdated_warning(&controllers));
+    warnings.extend(strangers);
     let controllers = controllers::describe(broker, controllers);
     warnings.extend(controllers.iter().filter_map(controllers::change_warning));
     let value = Cluster {

@@ -1,6 +1,7 @@
 //! Lists and removes controllers, and admits removed ones again.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use axum::http::StatusCode;
 use flotilla_api::http::{Controller, Controllers, Warning, WarningKind};
@@ -16,6 +17,9 @@ use super::local_metadata::change_metadata;
 use super::problem::Problem;
 use super::response::ApiResponse;
 use super::upgrade::{self, PolledController};
+
+/// Short, because the configuration may still list a machine that is gone.
+const STRANGER_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// `GET /v1/controllers`.
 pub async fn list(broker: &Broker) -> Controllers {
@@ -120,6 +124,28 @@ pub fn outdated_warning(responses: &[PolledController]) -> Option<Warning> {
     })
 }
 
+/// Warns about the configured controllers that belong to another cluster, as after they were started without `peers`.
+pub async fn stranger_warnings(broker: &Broker) -> Vec<Warning> {
+    let members = broker.metadata.read(|metadata| {
+        let controllers = metadata.controllers.values();
+        controllers.map(|controller| controller.address.clone()).collect()
+    });
+    let strangers = broker
+        .controllers
+        .strangers(&members, Instant::now() + STRANGER_TIMEOUT)
+        .await;
+    let warning = |address: String| Warning {
+        kind: WarningKind::ControllersChanging,
+        message: format!("The configured controller at {address} belongs to another cluster."),
+        remedy: format!(
+            "Read its `/readyz`, or take it out of the configuration of {}.",
+            broker.node
+        ),
+        subject: address,
+    };
+    strangers.into_iter().map(warning).collect()
+}
+
 /// Warns about a controller that is joining or leaving.
 pub fn change_warning(controller: &Controller) -> Option<Warning> {
     let name = &controller.node;
@@ -131,7 +157,9 @@ pub fn change_warning(controller: &Controller) -> Option<Warning> {
         ),
         (false, false) => (
             format!("{name} does not vote yet."),
-            format!("Start it and wait, or run `flotilla controller remove {name}`."),
+            format!(
+                "Start it and wait, or run `flotilla controller remove {name}`. If it runs, check its own address in its `peers`."
+            ),
         ),
     };
     Some(Warning {

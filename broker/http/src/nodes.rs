@@ -53,7 +53,7 @@ fn describe_node(
     Node {
         node: seen.name.clone(),
         alive: seen.live,
-        ready: info.is_some_and(|info| info.ready),
+        ready: seen.live && info.is_some_and(|info| info.ready),
         leaving: info.is_some_and(|info| info.leaving),
         evacuating,
         evacuated: evacuating && replicas.is_empty(),

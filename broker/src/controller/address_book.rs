@@ -46,6 +46,8 @@ struct Contents {
     volumes: BTreeMap<String, String>,
     /// The controllers whose configured addresses are out of date.
     moved: BTreeSet<String>,
+    /// The other controller that reported being the leader at the last poll.
+    leader: Option<String>,
 }
 
 #[derive(Debug)]
@@ -166,7 +168,16 @@ impl AddressBook {
             };
             chosen.insert(status.name.clone(), status);
         }
+        let leader = chosen
+            .values()
+            .find(|status| status.leader.as_ref() == Some(&status.name));
+        contents.leader = leader.map(|status| status.name.clone());
         chosen
+    }
+
+    /// Returns the other controller that reported being the leader at the last poll.
+    pub fn leader(&self) -> Option<String> {
+        self.contents.lock().leader.clone()
     }
 
     /// Records that this controller's replica has left the Raft group.

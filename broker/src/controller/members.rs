@@ -10,7 +10,7 @@ use anyhow::Context as _;
 use flotilla_controller::features::Feature;
 use flotilla_controller::membership::{self, Step};
 use flotilla_controller::metadata::Metadata;
-use flotilla_controller::protocol::Status;
+use flotilla_controller::protocol::{Request, Status};
 use flotilla_controller::state::Command;
 use flotilla_process::metrics::MemberGauges;
 use flotilla_process::runner::{Next, Outcome, Schedule, Task};
@@ -18,6 +18,7 @@ use flotilla_process::volume::list_set_aside;
 use flotilla_raft_store::blocking;
 use flotilla_raft_store::group::GroupStatus;
 use flotilla_transport::peer::Peers;
+use flotilla_transport::peer::controllers::ControllerClient;
 use tokio::time::{Instant, timeout};
 use tracing::{debug, info};
 
@@ -41,6 +42,7 @@ pub struct MemberSync {
     pub to_clean: Option<PathBuf>,
     pub book: Arc<AddressBook>,
     pub peers: Arc<Peers>,
+    pub others: Arc<ControllerClient>,
     pub gate: Arc<ChangeGate>,
     /// `policy.replicas` in the configuration of this controller.
     pub configured_replicas: usize,
@@ -87,6 +89,8 @@ impl Task<OnController> for MemberSync {
             .context("failed to save the addresses of the controllers");
         if scope.group.is_leader() {
             self.lead(scope, &statuses).await;
+        } else if raft.last.is_none() {
+            self.correct_address(&statuses).await;
         }
         saved?;
         // A voter has caught up, so it has everything that its earlier replicas had.
@@ -169,6 +173,28 @@ impl MemberSync {
             }
             None => {}
         }
+    }
+
+    /// Joins again if the leader has another address for this controller, so that it cannot reach it to find out.
+    ///
+    /// Only a learner with an empty log does so. Otherwise a copy of a data directory could take over its original's votes.
+    async fn correct_address(&self, statuses: &BTreeMap<String, Status>) -> Option<()> {
+        let leader = statuses.get(&self.book.leader()?)?;
+        let known = leader.controllers.get(&self.name)?;
+        let address = self.book.address(&self.name)?;
+        if known.address == address || known.replica != self.replica || leader.voters.contains_key(&self.replica) {
+            return None;
+        }
+        let (name, volume) = (self.name.clone(), known.volume.clone());
+        let request = Request::Join { name, address, volume };
+        let deadline = std::time::Instant::now() + CHANGE_TIMEOUT;
+        let response = self.others.send_to_leader(&request, deadline).await;
+        info!(
+            recorded = known.address,
+            ?response,
+            "asked the leader to correct this controller's address"
+        );
+        Some(())
     }
 
     /// Returns the command that records the address of a controller whose volume responds at another than the recorded one.

@@ -313,6 +313,7 @@ impl ControllerProcess {
             to_clean: Some(settings.data.clone()),
             book: book.clone(),
             peers: peers.clone(),
+            others: others.clone(),
             gate: gate.clone(),
             configured_replicas: policy.replicas,
             gauges: metrics.member_gauges(),

@@ -73,6 +73,11 @@ impl Objections {
         let (first, _) = unlisted.or_else(|| by_node.values().next())?;
         let nodes = by_node.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
         Some(match first {
+            Objection::OtherCluster(_) if self.cluster.get().is_some() => format!(
+                "this controller belongs to a new cluster, but the nodes that call it ({nodes}) belong to an existing cluster. If \
+                 other controllers serve them, add those to `peers`, and start only this one with an empty data directory. If \
+                 none does, that is a quorum lost: {REBUILD_ADVICE}. To keep the new cluster instead, stop those nodes"
+            ),
             Objection::OtherCluster(_) => format!(
                 "quorum lost: the controllers are empty, but the nodes that call them ({nodes}) belong to an existing \
                  cluster; {REBUILD_ADVICE}. To start a new cluster instead, stop those nodes"

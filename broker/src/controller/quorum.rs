@@ -63,9 +63,12 @@ impl Task<OnController> for ReadinessCheck {
         let reason = self
             .readiness
             .check(&[self.quorum.group_health(seen.leader.is_some())], Instant::now());
-        let reason = reason.map(|reason| match seen.leader {
-                Some(_) => reason,
-                None => format!(
+        let reason = reason.map(|reason| match (&seen.leader, self.quorum.book.leader()) {
+                (Some(_), _) => reason,
+                (None, Some(leader)) => format!(
+                    "{leader} leads, but has not reached this controller; check the network, and this controller's own address in `peers`"
+                ),
+                (None, None) => format!(
                     "{reason}; quorum lost: start the other controllers; if most have lost their data, then {REBUILD_ADVICE}"
                 ),
             });

@@ -123,7 +123,7 @@ pub enum Refusal {
     #[error("the node still has replicas; evacuate it first")]
     NodeInUse,
     /// Too few nodes have registered to create a Raft group.
-    #[error("no Raft group exists yet")]
+    #[error("no Raft group exists yet; start as many nodes as `policy.replicas`, or lower it on the controllers")]
     NoGroups,
     /// The queue count is 0 or exceeds the limit.
     #[error("a topic must have 1 to {QUEUES_PER_TOPIC_MAX} queues")]

@@ -332,3 +332,50 @@ fn removal_waits_for_the_end_of_an_upgrade() {
     remove(&cluster, "c3");
     await_voters(&cluster, &["c1", "c2"]);
 }
+
+/// Reported for etcd as etcd-io/etcd#8298.
+#[test]
+fn controller_that_joined_with_a_wrong_port_votes_once_that_is_corrected() {
+    let (mut cluster, traffic) = start(1);
+    cluster.add_controllers(2).expect("configure");
+    // Nothing listens on the port of c3.
+    let peers = |own: usize| format!("c1={},c2={}", address(&cluster, 0), address(&cluster, own));
+    let (wrong, right) = (peers(2), peers(1));
+    cluster.controllers_mut()[1].add_environment([("FLOTILLA_PEERS", wrong)]);
+    launch(&mut cluster, &[1]);
+    await_reason(&cluster, 1, "c1 leads, but has not reached this controller");
+    kill(&mut cluster, &[1]);
+    cluster.controllers_mut()[1].add_environment([("FLOTILLA_PEERS", right)]);
+    launch(&mut cluster, &[1]);
+    await_voters(&cluster, &["c1", "c2"]);
+    finish(&cluster, traffic);
+}
+
+/// Reported for etcd-druid as gardener/etcd-druid#361.
+#[test]
+fn controller_that_started_without_its_peers_is_reported_and_joins_when_emptied() -> Result<()> {
+    let mut cluster = Shape::of(1).replicas(1).controllers(1).start()?;
+    cluster.add_controllers(1)?;
+    let (first, stray) = (address(&cluster, 0), address(&cluster, 1));
+    cluster.controllers_mut()[1].add_environment([("FLOTILLA_PEERS", format!("c2={stray}"))]);
+    launch(&mut cluster, &[1]);
+    cluster.controllers_mut()[1].await_ready()?;
+    cluster.nodes_mut()[0].add_environment([("FLOTILLA_CONTROLLERS", format!("{first},{stray}"))]);
+    cluster.restart(0)?;
+
+    wait::until("a warning", SOON, || {
+        let warnings = cluster.http(0).get_ok("/v1/cluster")?["warnings"].to_string();
+        ensure!(
+            warnings.contains(&format!("{stray} belongs to another cluster")),
+            "{warnings}"
+        );
+        Ok(Some(()))
+    })?;
+    await_reason(&cluster, 1, "start only this one with an empty data directory");
+    kill(&mut cluster, &[1]);
+    cluster.controllers()[1].wipe()?;
+    cluster.controllers_mut()[1].add_environment([("FLOTILLA_PEERS", format!("c1={first},c2={stray}"))]);
+    launch(&mut cluster, &[1]);
+    await_voters(&cluster, &["c1", "c2"]);
+    Ok(())
+}

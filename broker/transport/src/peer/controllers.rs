@@ -14,6 +14,7 @@ use bytes::Bytes;
 use flotilla_controller::features::BinaryVersion;
 use flotilla_controller::protocol::{Request, Response, Status};
 use flotilla_controller::state::{Command, Refusal, Reply};
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::time::sleep;
 use tracing::debug;
@@ -120,6 +121,21 @@ impl ControllerClient {
             .iter()
             .map(|endpoint| endpoint.address.clone())
             .collect()
+    }
+
+    /// Returns those of the configured addresses, except for `members`, at which a controller of another cluster responds.
+    pub async fn strangers(&self, members: &BTreeSet<String>, deadline: Instant) -> Vec<String> {
+        let mut endpoints = self.endpoints.lock().clone();
+        endpoints
+            .retain(|endpoint| self.configured.contains(&endpoint.address) && !members.contains(&endpoint.address));
+        join_all(
+            endpoints
+                .iter()
+                .map(|endpoint| self.status(&endpoint.address, deadline)),
+        )
+        .await;
+        endpoints.retain(|endpoint| endpoint.link.is_other_cluster());
+        endpoints.iter().map(|endpoint| endpoint.address.clone()).collect()
     }
 
     /// Sends a request to the controller at `address`.

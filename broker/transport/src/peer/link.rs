@@ -24,6 +24,7 @@ pub struct PeerLink {
     failed_at: Mutex<Option<Instant>>,
     refused_as_banned: AtomicBool,
     is_port_closed: AtomicBool,
+    is_other_cluster: AtomicBool,
 }
 
 impl PeerLink {
@@ -50,6 +51,11 @@ impl PeerLink {
     /// Returns whether the peer's machine refused the last connection for calls.
     pub fn is_port_closed(&self) -> bool {
         self.is_port_closed.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether the peer refused the last connection for calls because it belongs to another cluster.
+    pub fn is_other_cluster(&self) -> bool {
+        self.is_other_cluster.load(Ordering::Relaxed)
     }
 
     /// Records why a connection to the peer failed.
@@ -118,6 +124,9 @@ impl PeerLink {
             let dialled = dial(address, &hello, tls).await;
             let is_closed = matches!(&dialled, Err(error) if error.kind() == io::ErrorKind::ConnectionRefused);
             self.is_port_closed.store(is_closed, Ordering::Relaxed);
+            let refusal = dialled.as_ref().err().and_then(refusal_of);
+            self.is_other_cluster
+                .store(refusal == Some(HandshakeRefusal::Cluster), Ordering::Relaxed);
             match dialled {
                 Ok((sender, receiver)) => {
                     let connection = CallConnection::start(sender, receiver);
@@ -132,8 +141,9 @@ impl PeerLink {
                 }
             }
         });
-        dialled
-            .await
-            .unwrap_or_else(|_| Err(not_sent(format!("failed to connect to {address}: deadline exceeded"))))
+        dialled.await.unwrap_or_else(|_| {
+            self.is_other_cluster.store(false, Ordering::Relaxed);
+            Err(not_sent(format!("failed to connect to {address}: deadline exceeded")))
+        })
     }
 }
