@@ -13,6 +13,10 @@ pub struct Backup {
     pub time: String,
     /// The bytes that a restore reads. Restore points share most of them.
     pub bytes: u64,
+    /// The cluster's feature level at that time. Only a release that supports it can restore the point. It is absent if a release before
+    /// 0.5.0 took the point.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub feature_level: Option<u32>,
     /// Its Raft groups.
     pub groups: Vec<BackupGroup>,
 }

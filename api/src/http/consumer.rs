@@ -54,7 +54,8 @@ pub struct ConsumerGroupSettings {
     /// Whether broadcasting members are allowed. Defaults to true.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub broadcast: Option<bool>,
-    /// Retries before a message becomes a dead letter, unless the client sets its own limit. Defaults to 16.
+    /// Retries before a message becomes a dead letter, unless the client sends its own limit, as Java push consumers over remoting
+    /// always do. Defaults to 16.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "i64", range(min = 0, max = 2147483647))]
     pub max_retries: Option<u32>,

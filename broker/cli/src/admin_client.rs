@@ -25,6 +25,12 @@ const RESPONSE_BYTES_MAX: u64 = 64 << 20;
 /// Maximum length of the quoted part of a response that is not JSON.
 const QUOTED_CHARS_MAX: usize = 200;
 
+const OLDER_NODE_ADVICE: &str = concat!(
+    "; the node may be older than this command, which is of version ",
+    env!("CARGO_PKG_VERSION"),
+    ": check with `flotilla node list`, and upgrade it"
+);
+
 /// A response with an error status or an unreadable body.
 #[derive(Debug, thiserror::Error)]
 #[error("{status}: {detail}")]
@@ -160,7 +166,13 @@ impl AdminClient {
             Some(Outcome::Unknown) => " (outcome: unknown)",
             None => "",
         };
-        Err(error(&(problem.detail.unwrap_or_default() + outcome)).into())
+        let detail = problem.detail.unwrap_or_default();
+        // Commands send only paths and fields that their own release knows.
+        let is_older = ["unknown path", "unknown body field", "unknown query parameter"]
+            .iter()
+            .any(|start| detail.starts_with(start));
+        let advice = if is_older { OLDER_NODE_ADVICE } else { "" };
+        Err(error(&format!("{detail}{outcome}{advice}")).into())
     }
 }
 
@@ -258,6 +270,19 @@ mod tests {
         server.join().unwrap();
         let expected = "502 Bad Gateway: response is not valid JSON: \"no healthy upstream\"";
         assert_eq!(format!("{error:#}"), expected);
+    }
+
+    /// Reported as apache/rocketmq#5198.
+    #[test]
+    fn route_that_the_node_lacks_is_blamed_on_its_version() {
+        for (detail, is_older) in [("unknown path; see /openapi.json", true), ("no topic orders", false)] {
+            let (address, server) = respond(&["404 Not Found"], serde_json::json!({ "detail": detail }).to_string());
+            let client = AdminClient::new(&address, None).unwrap();
+            let error = format!("{:#}", client.get("/v1/controllers").unwrap_err());
+            server.join().unwrap();
+            assert!(error.contains(detail), "{error}");
+            assert_eq!(error.ends_with(OLDER_NODE_ADVICE), is_older, "{error}");
+        }
     }
 
     #[test]

@@ -19,7 +19,12 @@ use super::session::{Session, Verb, example};
 use super::table::{self, Column, Output};
 use super::{run_client, stdout};
 
-const POINTS: &[Column] = &[("id", "id"), ("time", "time"), ("bytes", "bytes")];
+const POINTS: &[Column] = &[
+    ("id", "id"),
+    ("time", "time"),
+    ("bytes", "bytes"),
+    ("feature level", "feature_level"),
+];
 const GROUPS: &[Column] = &[("group", "group"), ("index", "index")];
 const POINTS_OF_CLUSTERS: &[Column] = &[
     ("cluster id", "cluster_id"),
@@ -27,6 +32,7 @@ const POINTS_OF_CLUSTERS: &[Column] = &[
     ("id", "id"),
     ("time", "time"),
     ("bytes", "bytes"),
+    ("feature level", "feature_level"),
 ];
 
 #[derive(Debug, Args)]

@@ -100,7 +100,7 @@ pub struct ConsumerGroupOptions {
     /// Whether POP and gRPC consumers receive messages in order.
     #[arg(long, value_name = "BOOL")]
     ordered: Option<bool>,
-    /// Retries before a message becomes a dead letter.
+    /// Retries before a message becomes a dead letter. Java push consumers over remoting use their own `maxReconsumeTimes` instead.
     #[arg(long, value_name = "COUNT")]
     max_retries: Option<u32>,
     /// Delays between retries, such as 1s,5s,1m.

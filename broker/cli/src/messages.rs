@@ -17,6 +17,7 @@ pub(super) const WAITING: &[Column] = &[
     ("checks", "checks"),
     ("producer group", "producer_group"),
     ("keys", "keys"),
+    ("unique key", "unique_key"),
 ];
 
 #[derive(Debug, Subcommand)]

@@ -21,7 +21,7 @@ pub async fn list(
 ) -> PageResult {
     let found = waiting::list(&broker, &name, WaitingQuery::default()).await?;
     Ok(found.map(|found| {
-        let is_whole = found.items.len() < waiting::LISTED_MAX;
+        let is_whole = !found.truncated;
         let (shown, all) = query.rows(found.items, |_| "");
         let columns = ["Produced", "Waiting for", "Due", "#Checks", "Producer group", "Tag", "Keys", "#Body", "Raft group", ""];
         let body = html! {

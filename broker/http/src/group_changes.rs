@@ -71,7 +71,7 @@ pub async fn check_delete_offsets(broker: &Arc<Broker>, name: &str, topic: &str)
     topic_changes::catch_up(broker).await;
     let allowed = broker
         .directory
-        .require(Feature::FailingConsumers, "deleting the offsets in a topic");
+        .require(Feature::FailingConsumers, "deletions of the offsets in a topic");
     allowed.map_err(Problem::conflict)?;
     topics::find(&broker.directory, topic).map_err(Problem::refused)?;
     let group = consumer_groups::one(broker, name).await.map_err(Problem::refused)?;

@@ -17,7 +17,7 @@ use super::response::{ApiResponse, ReadResult};
 use super::{messages, topics};
 
 /// Maximum number of messages returned.
-pub const LISTED_MAX: usize = 256;
+const LISTED_MAX: usize = 256;
 
 /// Returns a topic's waiting messages from all Raft groups, oldest first; with `undecided`, only half messages.
 pub async fn list(
@@ -30,15 +30,20 @@ pub async fn list(
     let part = reads::Waiting {
         topic: topic.to_owned(),
         undecided: query.undecided,
-        max,
+        // One more shows whether the list is complete.
+        max: max + 1,
     };
     // Query all Raft groups: a message waits in the group that accepted it, even if its queue has moved since.
     let groups: Vec<u16> = broker.directory.group_numbers();
     Ok(read_all(broker, &groups, &part).await.map(|found| {
         let mut messages: Vec<WaitingMessage> = found.into_iter().flatten().collect();
         messages.sort_by_key(|message| message.born_at);
+        let truncated = messages.len() > max;
         messages.truncate(max);
-        Items::all(messages)
+        Items {
+            truncated,
+            ..Items::all(messages)
+        }
     }))
 }
 

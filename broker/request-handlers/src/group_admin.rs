@@ -49,7 +49,7 @@ async fn put_all(
     request: &RemotingCommand,
     sent: Vec<bodies::SubscriptionGroupConfig>,
 ) -> Result<RemotingCommand, Failure> {
-    let mut configs = sent.into_iter().map(from_wire).collect::<Result<Vec<_>, _>>()?;
+    let mut configs = sent.into_iter().map(from_tool).collect::<Result<Vec<_>, _>>()?;
     for config in &mut configs {
         check_group(&config.name)?;
         let present = delivery_limit::of_group(broker, &config.name);
@@ -213,6 +213,18 @@ pub fn copied_config(name: &str, wire: bodies::SubscriptionGroupConfig) -> Resul
     from_wire(bodies::SubscriptionGroupConfig { group_name, ..wire })
 }
 
+/// Like [`from_wire`], and rejects a negative retry limit: it is meant as no limit, but would allow no retry.
+fn from_tool(wire: bodies::SubscriptionGroupConfig) -> Result<SubscriptionGroupConfig, Failure> {
+    match wire.retry_max_times {
+        ..0 => Err(Failure::invalid(format!(
+            "retryMaxTimes: {} is negative; give 0 for no retries, or {} to retry without end",
+            wire.retry_max_times,
+            i32::MAX
+        ))),
+        _ => from_wire(wire),
+    }
+}
+
 /// Converts settings to their stored form. Rejects more retry queues than a topic may have, because the retry topic
 /// could never be created.
 fn from_wire(wire: bodies::SubscriptionGroupConfig) -> Result<SubscriptionGroupConfig, Failure> {
@@ -282,6 +294,25 @@ mod tests {
         };
         assert_eq!(from_wire(plain.clone()), Ok(SubscriptionGroupConfig::new("G")));
         assert_eq!(to_wire(&from_wire(plain.clone()).unwrap()), plain);
+    }
+
+    /// Reported as apache/rocketmq#7842.
+    #[test]
+    fn negative_retry_limit_is_refused() {
+        let with = |retry_max_times| {
+            from_tool(bodies::SubscriptionGroupConfig {
+                group_name: "G".to_owned(),
+                retry_max_times,
+                ..Default::default()
+            })
+        };
+        assert!(
+            with(-1)
+                .unwrap_err()
+                .to_string()
+                .contains("2147483647 to retry without end")
+        );
+        assert_eq!(with(0).unwrap().retry_times_max, 0);
     }
 
     #[test]

@@ -91,6 +91,7 @@ async fn has_metadata(reader: &BackupReader) -> bool {
         time_ms: 0,
         cluster_id: String::new(),
         cluster: String::new(),
+        feature_level: None,
         metadata: MetadataRef {
             name: RUN.to_owned(),
             objects: 1,

@@ -317,6 +317,13 @@ fn the_commands_list_restore_points_and_an_idle_cluster_uploads_only_manifests()
     )?;
     let listed = command::succeeds(&format!("backups --config {}", config.display()), "");
     assert!(listed.contains(&first.cluster_id) && listed.contains(id), "{listed}");
+    // An operator needs the feature level to choose a point for an older release. Reported for etcd as etcd-io/etcd#13070.
+    let level = listed.lines().nth(1).and_then(|row| row.split_whitespace().last());
+    assert_eq!(
+        level,
+        Some(&*flotilla_controller::features::NEWEST.to_string()),
+        "{listed}"
+    );
     fs::write(&config, "")?;
     command::fails(&format!("backups --config {}", config.display()), 1, &["storage.url"]);
     Ok(())

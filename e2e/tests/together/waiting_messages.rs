@@ -8,8 +8,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use flotilla_api::remoting::codes::request;
 use flotilla_api::remoting::frame::RemotingCommand;
+use flotilla_e2e::admin::at;
 use flotilla_e2e::cluster::{Cluster, Shape};
-use flotilla_e2e::command::{fails, succeeds};
+use flotilla_e2e::command::{fails, succeeds, succeeds_with_progress};
 use flotilla_e2e::grpc_clients::{Language, Program, long_timeout};
 use flotilla_e2e::http::Http;
 use flotilla_e2e::{grpc_flows, wait};
@@ -155,5 +156,37 @@ fn dead_letters_are_resent_to_the_failing_group_alone() -> Result<()> {
     client.await_told("healthy", "got refund-0", 1, TIMEOUT)?;
     let stored = (0..grpc_flows::QUEUES).map(|queue| cluster.client(0)?.max_offset(TOPIC, queue));
     assert_eq!(stored.sum::<Result<i64>>()?, 1, "the topic got a copy");
+    Ok(())
+}
+
+/// Reported as apache/rocketmq#3296 and apache/rocketmq#1583.
+#[test]
+fn list_of_delayed_messages_says_when_it_is_cut_and_shows_the_key_for_a_recall() -> Result<()> {
+    let cluster = Cluster::start(1)?;
+    let http = cluster.http(0);
+    http.create_topic(TOPIC, 1)?;
+    let message = json!({ "body": "later", "properties": { "DELAY": "18" } });
+    for _ in 0..3 {
+        http.post_ok(&format!("/v1/topics/{TOPIC}/messages"), &message)?;
+    }
+    let address = at(cluster.nodes()[0].ports.http);
+    let list = |max| {
+        succeeds_with_progress(
+            &format!("message list-waiting {TOPIC} --http {address} --max {max}"),
+            "",
+        )
+    };
+    let ((cut, notice), (all, no_notice)) = (list(2), list(3));
+    assert_eq!((cut.lines().count(), all.lines().count()), (3, 4), "{cut}{all}");
+    assert!(
+        notice.contains("the list is incomplete") && no_notice.is_empty(),
+        "{notice}{no_notice}"
+    );
+    for listed in waiting(&http)? {
+        assert!(
+            all.contains(listed["unique_key"].as_str().context("no unique key")?),
+            "{all}"
+        );
+    }
     Ok(())
 }

@@ -68,6 +68,7 @@ impl Manifest {
             id: self.id.clone(),
             time: point_id::rfc3339(self.time_ms),
             bytes: self.bytes(),
+            feature_level: self.feature_level,
             groups: groups.collect(),
         }
     }

@@ -42,6 +42,9 @@ pub struct Manifest {
     pub cluster_id: String,
     /// The cluster's name.
     pub cluster: String,
+    /// The feature level of that metadata, for listings. It is absent in the restore points of releases before 0.5.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub feature_level: Option<u32>,
     pub metadata: MetadataRef,
     /// Every Raft group of that metadata, by number.
     pub groups: BTreeMap<u16, GroupBackup>,

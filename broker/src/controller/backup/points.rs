@@ -228,6 +228,7 @@ impl PointTaker {
             time_ms,
             cluster_id: cut.metadata.cluster.id.clone(),
             cluster: cut.metadata.cluster.name.clone(),
+            feature_level: Some(cut.metadata.cluster.feature_level),
             metadata,
             groups,
         })

@@ -71,6 +71,7 @@ async fn put_point(expiry: &Expiry, time_ms: i64, label: &str, part: &str) {
         time_ms,
         cluster_id: "c".to_owned(),
         cluster: "name".to_owned(),
+        feature_level: None,
         metadata: MetadataRef {
             name: metadata,
             objects: 1,
