@@ -276,7 +276,10 @@ mod tests {
     #[test]
     fn route_that_the_node_lacks_is_blamed_on_its_version() {
         for (detail, is_older) in [("unknown path; see /openapi.json", true), ("no topic orders", false)] {
-            let (address, server) = respond(&["404 Not Found"], serde_json::json!({ "detail": detail }).to_string());
+            let (address, server) = respond(
+                &["404 Not Found"],
+                serde_json::json!({ "title": "Not Found", "status": 404, "detail": detail }).to_string(),
+            );
             let client = AdminClient::new(&address, None).unwrap();
             let error = format!("{:#}", client.get("/v1/controllers").unwrap_err());
             server.join().unwrap();
