@@ -5,27 +5,18 @@ CARGO_TARGET_DIR ?= $(abspath $(ROOT)/target)
 # The binary that `make run` built, or else an installed one.
 FLOTILLA ?= $(or $(wildcard $(CARGO_TARGET_DIR)/release/flotilla),flotilla)
 VENV := $(CARGO_TARGET_DIR)/examples-python
-# A group's first dead letter creates this topic, but its consumer starts before that. `apply` does not accept the name.
-create_dead_letter_topic = $(FLOTILLA) topic create '%DLQ%$(1)' --if-not-exists --queues 1
 
-.PHONY: help java-remoting java-grpc spring-boot go python canary maven venv
+.PHONY: help java-remoting java-grpc spring-boot go python canary secure maven venv
 
 help:
-	@echo "name an example: java-remoting, java-grpc, spring-boot, go, python or canary"
+	@echo "name an example: java-remoting, java-grpc, spring-boot, go, python, canary or secure"
 
-java-remoting: maven
+java-remoting java-grpc secure: maven
 	$(FLOTILLA) cluster apply --file $@/cluster.yaml
-	$(call create_dead_letter_topic,remoting-retries)
-	cd $@ && mvn --batch-mode --quiet compile exec:java
-
-java-grpc: maven
-	$(FLOTILLA) cluster apply --file $@/cluster.yaml
-	$(call create_dead_letter_topic,grpc-retries)
 	cd $@ && mvn --batch-mode --quiet compile exec:java
 
 spring-boot: maven
 	$(FLOTILLA) cluster apply --file $@/cluster.yaml
-	$(call create_dead_letter_topic,spring-retries)
 	cd $@ && mvn --batch-mode --quiet spring-boot:run
 
 go:

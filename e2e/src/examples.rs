@@ -5,12 +5,21 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
 
-use crate::cluster::Cluster;
-use crate::process::{build_folder, program};
-use crate::{admin, packages, skip};
+use crate::certificates::Certificates;
+use crate::cluster::{ADMINS_PASSWORD, Cluster, Shape, users};
+use crate::process::{READY, build_folder, program};
+use crate::{admin, packages, skip, wait};
 
 /// The projects, each with a directory and a make target of this name.
-pub const NAMES: [&str; 6] = ["java-remoting", "java-grpc", "spring-boot", "go", "python", "canary"];
+pub const NAMES: [&str; 7] = [
+    "java-remoting",
+    "java-grpc",
+    "spring-boot",
+    "go",
+    "python",
+    "canary",
+    "secure",
+];
 
 const README: &str = include_str!("../../docs/examples/README.md");
 
@@ -30,7 +39,7 @@ pub fn install(name: &str) -> Result<bool> {
     let directory = root().join("docs/examples").join(name);
     // A plugin's `help` goal downloads the plugin.
     let command = match name {
-        "java-remoting" | "java-grpc" => "mvn -q -B test-compile exec:help",
+        "java-remoting" | "java-grpc" | "secure" => "mvn -q -B test-compile exec:help",
         "spring-boot" => "mvn -q -B test-compile spring-boot:help",
         "go" => {
             if Command::new("go").arg("version").output().is_err() {
@@ -48,8 +57,36 @@ pub fn install(name: &str) -> Result<bool> {
     Ok(true)
 }
 
-/// Runs an installed example against a standalone cluster, and returns its output. The client writes its log below `home`.
-pub fn run(name: &str, cluster: &Cluster, home: &Path) -> Result<String> {
+/// Starts a controller and a node that enforce authentication and TLS, with their certificate in the directory `tls`.
+/// Returns the cluster, and the environment variables that the example `secure` needs.
+pub fn secure_cluster(tls: &Path) -> Result<(Cluster, Vec<(&'static str, String)>)> {
+    let mut settings = users(true);
+    settings.extend(Certificates::new(tls)?.environment("enforcing"));
+    settings.push(("FLOTILLA_TLS_MODE", "enforcing".to_owned()));
+    let variables = vec![
+        ("FLOTILLA_USER", "admin".to_owned()),
+        ("FLOTILLA_PASSWORD", ADMINS_PASSWORD.to_owned()),
+        ("FLOTILLA_TRUST", tls.join("ca.crt").display().to_string()),
+        ("FLOTILLA_TRUST_NAME", "flotilla".to_owned()),
+        ("SHOP_PASSWORD", "s3cret".to_owned()),
+    ];
+    // `Shape::start` would poll over plain HTTP.
+    let mut cluster = Shape::of(1).configure(settings)?;
+    cluster.launch_stopped()?;
+    let http = admin::at(cluster.nodes()[0].ports.http);
+    wait::until("the cluster is healthy", READY, || {
+        let mut health = Command::new(program()?);
+        health.args(["cluster", "health", "--http", &http]);
+        let output = health.envs(variables.iter().cloned()).output()?;
+        ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        Ok(Some(()))
+    })?;
+    Ok((cluster, variables))
+}
+
+/// Runs an installed example against a cluster's first node, and returns its output. The client gets `variables` in its
+/// environment, and writes its log below `home`.
+pub fn run(name: &str, cluster: &Cluster, variables: &[(&str, String)], home: &Path) -> Result<String> {
     let line = commands().find(|command| command.rsplit(' ').next() == Some(name));
     let line = line.with_context(|| format!("docs/examples/README.md has no command for {name}"))?;
     let ports = cluster.nodes()[0].ports;
@@ -57,6 +94,7 @@ pub fn run(name: &str, cluster: &Cluster, home: &Path) -> Result<String> {
     let mut command = shell(&format!("timeout --kill-after=10 900 {line}"))?;
     command
         .current_dir(root())
+        .envs(variables.iter().cloned())
         .env("FLOTILLA", std::path::absolute(program()?)?)
         .env("FLOTILLA_HTTP", admin::at(ports.http))
         .env("NAMESRV_ADDR", admin::at(ports.name_server))

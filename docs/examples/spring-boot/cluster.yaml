@@ -4,6 +4,8 @@ topics:
   - {name: spring-delayed, type: delay}
   - {name: spring-transactional, type: transaction}
   - {name: spring-retries, type: normal}
+  # A group's first dead letter would create its dead-letter topic, but the consumer of that topic starts earlier.
+  - {name: '%DLQ%spring-retries'}
 consumer_groups:
   - {name: spring-plain}
   - {name: spring-ordered}

@@ -22,12 +22,17 @@ impl Output {
             return None;
         }
         let cluster = Cluster::standalone().expect("start a cluster");
+        Some(Self::against(name, &cluster, &[]))
+    }
+
+    /// Runs an installed example against this cluster.
+    fn against(name: &str, cluster: &Cluster, variables: &[(&str, String)]) -> Self {
         let home = tempfile::tempdir().expect("create a directory");
-        let run = |_| examples::run(name, &cluster, home.path()).unwrap_or_else(|error| panic!("{error:#}"));
+        let run = |_| examples::run(name, cluster, variables, home.path()).unwrap_or_else(|error| panic!("{error:#}"));
         let text: String = (0..RUNS).map(run).collect();
         // The harness shows this if a check fails.
         println!("{text}");
-        Some(Self(text))
+        Self(text)
     }
 
     /// Returns the rest of each line that starts with `prefix`, in order. Drops repeats, because delivery is at least once.
@@ -111,13 +116,26 @@ fn check_retries(output: &Output) {
     );
 }
 
-fn check_five_kinds(name: &str) {
+fn check_poison(output: &Output) {
+    for id in output.exactly(1, "poison: sent") {
+        let steps = output.after(&format!("poison: received {id}"));
+        assert_eq!(steps, ["created", "shipped"], "{id}");
+        assert_eq!(output.after(&format!("poison: dead letter {id}")), ["garbled"], "{id}");
+        output.assert_order(
+            &format!("poison: failed {id} garbled attempt 3"),
+            &format!("poison: received {id} shipped"),
+        );
+    }
+}
+
+fn check_five_kinds(name: &str) -> Output {
     let output = Output::of(name).expect("only Go is skipped");
     check_plain(&output, 1);
     check_ordered(&output);
     check_delayed(&output);
     check_transactional(&output);
     check_retries(&output);
+    output
 }
 
 #[test]
@@ -129,13 +147,15 @@ fn the_readme_lists_the_examples_that_are_tested() {
 }
 
 #[test]
-fn java_remoting_shows_five_kinds_of_messages() {
-    check_five_kinds("java-remoting");
+fn java_remoting_shows_five_kinds_of_messages_a_poison_message_and_a_pull_consumer() {
+    let output = check_five_kinds("java-remoting");
+    check_poison(&output);
+    assert_eq!(output.set("pull: received"), output.exactly(1, "pull: sent"));
 }
 
 #[test]
-fn java_grpc_shows_five_kinds_of_messages() {
-    check_five_kinds("java-grpc");
+fn java_grpc_shows_five_kinds_of_messages_and_a_poison_message() {
+    check_poison(&check_five_kinds("java-grpc"));
 }
 
 #[test]
@@ -167,4 +187,15 @@ fn the_canary_gets_the_marked_messages_and_the_stable_group_all_others() {
     });
     assert_eq!(output.set("canary: billing-stable received"), &stable | &unset);
     assert_eq!(output.set("canary: billing-canary received"), canary);
+}
+
+#[test]
+fn secure_uses_only_its_own_topic_on_a_cluster_that_enforces_authentication_and_tls() {
+    assert!(examples::install("secure").expect("install the example"));
+    let directory = tempfile::tempdir().expect("create a directory");
+    let (cluster, variables) = examples::secure_cluster(&directory.path().join("tls")).expect("start a cluster");
+    let output = Output::against("secure", &cluster, &variables);
+    let sent = output.exactly(1, "secure: sent");
+    assert_eq!(output.set("secure: received"), sent);
+    assert_eq!(output.set("secure: denied"), sent);
 }

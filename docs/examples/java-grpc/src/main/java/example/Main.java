@@ -10,6 +10,7 @@ public final class Main {
             Delayed.run();
             Transactional.run();
             Retries.run();
+            Poison.run();
             System.out.println("Closing the consumers, which takes up to 20 s.");
             System.exit(0);
         } catch (Exception e) {

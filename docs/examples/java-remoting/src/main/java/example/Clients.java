@@ -10,7 +10,7 @@ final class Clients {
     /** Every Flotilla process is a name server. In production, list two or three, separated by semicolons. */
     static final String ADDRESS = System.getenv().getOrDefault("NAMESRV_ADDR", "127.0.0.1:9876");
     /** The default of 3 s is too short for a JVM that starts on a busy machine. */
-    private static final int TIMEOUT_MILLIS = 30_000;
+    static final int TIMEOUT_MILLIS = 30_000;
 
     static <P extends DefaultMQProducer> P start(P producer) throws MQClientException {
         producer.setNamesrvAddr(ADDRESS);

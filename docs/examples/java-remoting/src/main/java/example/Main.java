@@ -10,6 +10,8 @@ public final class Main {
             Delayed.run();
             Transactional.run();
             Retries.run();
+            Poison.run();
+            Pull.run();
             System.exit(0);
         } catch (Exception e) {
             System.err.println("The example failed. Is a cluster running at " + Clients.ADDRESS + "?");
