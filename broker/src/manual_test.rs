@@ -103,6 +103,27 @@ fn manual_has_no_broken_links() {
 }
 
 #[test]
+fn snippets_of_the_developers_guide_are_from_the_examples() {
+    let docs = root().join("docs");
+    let page = std::fs::read_to_string(docs.join("developing.md")).unwrap();
+    let snippets: Vec<&str> = page.split("<!-- from: ").skip(1).collect();
+    assert!(!snippets.is_empty(), "docs/developing.md has no snippets");
+    for snippet in snippets {
+        let (path, block) = snippet.split_once(" -->\n```").expect("a block on the next line");
+        let source = std::fs::read_to_string(docs.join(path)).unwrap_or_else(|error| panic!("{path}: {error}"));
+        let mut remaining = source.lines().map(str::trim);
+        // The first line names the block's language.
+        let lines = block.lines().skip(1).map(str::trim).take_while(|line| *line != "```");
+        for line in lines.filter(|line| *line != "// ...") {
+            assert!(
+                remaining.any(|candidate| candidate == line),
+                "docs/developing.md has a line that docs/{path} lacks, or has earlier: {line}"
+            );
+        }
+    }
+}
+
+#[test]
 fn chinese_pages_have_the_commands_of_the_english_ones() {
     // Only the comments in code blocks are translated.
     let code = |name: &str| -> Vec<String> {
