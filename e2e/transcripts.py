@@ -25,8 +25,10 @@ ROOT = Path(__file__).resolve().parent.parent
 # Only a hang takes this long.
 PAGE_SECONDS_MAX = 900
 MARK = "--- end of step, status "
-PRELUDE = r"""
+PRELUDE = f"mark='{MARK}'" + r"""
 exec 2>&1
+# Takes a step's status, and 1 if the step is hidden. The rest of the page depends on such a step.
+end_step() { printf '\n%s\n' "$mark$1"; (($1 == 0 || $2 == 0)) || exit; }
 ip link set lo up
 # Repeats a command until it succeeds.
 await() { for _ in {1..600}; do eval "$*" && return; sleep 0.2; done; return 1; }
@@ -95,9 +97,9 @@ def run(steps: list[Step], program: Path) -> str:
         (top / "flotilla").symlink_to(program.resolve())
         (top / "work").mkdir()
         script = top / "page.sh"
-        script.write_text(PRELUDE + "".join(f"{step.command}\nprintf '\\n%s\\n' \"{MARK}$?\"\n" for step in steps))
+        script.write_text(PRELUDE + "".join(f"{step.command}\nend_step $? {int(step.is_hidden)}\n" for step in steps))
         isolated = ["timeout", "--signal=KILL", str(PAGE_SECONDS_MAX), "unshare", "--net", "--pid", "--mount-proc", "--kill-child"]
-        environment = {"PATH": f"{top}:{os.environ['PATH']}", "HOME": str(top / "work"), "LANG": "C.UTF-8"}
+        environment = {"PATH": f"{top}:{os.environ['PATH']}:/usr/sbin", "HOME": str(top / "work"), "LANG": "C.UTF-8"}
         ended = subprocess.run(
             [*isolated, "bash", script],
             cwd=top / "work",
@@ -121,7 +123,8 @@ def check(page: Path, program: Path) -> list[str]:
     for step, output, status in zip(steps, ended[::2], ended[1::2], strict=False):
         if step.is_hidden and status != "0":
             faults.append(f"{page}:{step.line}: `{step.command}` failed with status {status}:\n{output[-2000:]}")
-        elif not step.is_hidden and not matches(step.expected, output.splitlines()):
+            return faults
+        if not step.is_hidden and not matches(step.expected, output.splitlines()):
             faults.append(f"{page}:{step.line}: `{step.command}` printed this instead:\n{output}")
     if unfinished := steps[len(ended) // 2 :]:
         faults.append(f"{page}:{unfinished[0].line}: `{unfinished[0].command}` did not end:\n{rest[-2000:]}")

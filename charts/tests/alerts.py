@@ -18,7 +18,7 @@ RULES = "flotilla-rules.yaml"
 ALL_ALERTS = "--set storage.url=s3://backups/mq --set storage.secret=keys --set backup.enabled=true"
 
 
-def check(helm: Path) -> list[str]:
+def check(helm: Path, update: bool) -> list[str]:
     page = (ROOT / PAGE).read_text()
     with tempfile.TemporaryDirectory() as name:
         directory = Path(name)
@@ -28,7 +28,16 @@ def check(helm: Path) -> list[str]:
         script = '"$0" ' + command.replace("--show-only", f"{ALL_ALERTS} --show-only")
         subprocess.run(["bash", "-o", "pipefail", "-c", script, helm.resolve()], check=True, cwd=directory)
         rules = [rule for group in yaml.safe_load((directory / RULES).read_text())["groups"] for rule in group["rules"]]
-        return [*recipes(rules, page), *dead_letter_panel(rules), *unit_tests(directory)]
+        return [*recipes(rules, page), *dead_letter_panel(rules), *unit_tests(directory), *shipped_copy(directory, update)]
+
+
+def shipped_copy(directory: Path, update: bool) -> Iterator[str]:
+    """The manual has the rendered rules, for users without Helm."""
+    rendered, copy = (directory / RULES).read_text(), ROOT / "docs" / RULES
+    if update:
+        copy.write_text(rendered)
+    elif copy.read_text() != rendered:
+        yield f"docs/{RULES} is out of date: run `make chart-golden`"
 
 
 def recipes(rules: list[Any], page: str) -> Iterator[str]:

@@ -143,7 +143,7 @@ def check(options):
                if one["metadata"].get("namespace") != "messaging"]
     faults += upgrades.check(options.tools / "bin/helm4")
     faults += platforms.check(options.tools / "bin/helm4")
-    faults += alerts.check(options.tools / "bin/helm4")
+    faults += alerts.check(options.tools / "bin/helm4", options.update)
     if options.program:
         faults += take_configuration(options.program, everything.values())
         faults += name_figures(options.program, everything.values())

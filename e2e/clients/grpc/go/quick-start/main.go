@@ -1,4 +1,4 @@
-// Has the lines of the manual, docs/clients.md; a test compares them.
+// Has the lines of the manual, docs/examples/first-message.md; a test compares them.
 package main
 
 import (

@@ -1,4 +1,4 @@
-//! Contains the quick-start example of `docs/clients.md`; a test checks that they match.
+//! Contains the quick-start example of `docs/examples/first-message.md`; a test checks that they match.
 
 use rocketmq::Producer;
 use rocketmq::conf::{ClientOption, ProducerOption};

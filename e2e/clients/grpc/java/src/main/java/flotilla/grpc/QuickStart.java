@@ -5,7 +5,7 @@ import org.apache.rocketmq.client.apis.ClientServiceProvider;
 import org.apache.rocketmq.client.apis.message.Message;
 import org.apache.rocketmq.client.apis.producer.Producer;
 
-/** Has the lines of the manual, {@code docs/clients.md}; a test compares them. */
+/** Has the lines of the manual, {@code docs/examples/first-message.md}; a test compares them. */
 final class QuickStart {
     private static final int TRIES = 3;
 
