@@ -1,12 +1,15 @@
 //! Builds the cluster summary: controllers, nodes, Raft groups and upgrade status.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-use flotilla_api::http::{Cluster, Warning, WarningKind};
+use flotilla_api::http::{Cluster, Node, RaftGroup, Warning, WarningKind};
 use flotilla_cluster_view::Broker;
 use flotilla_cluster_view::quorums::{self, LostQuorum};
 use flotilla_controller::health;
 use flotilla_tasks::cluster_health;
+use flotilla_transport::peer::NodeInfo;
+use futures_util::future::join_all;
 
 use super::certificates;
 use super::controllers;
@@ -16,10 +19,14 @@ use super::raft_groups;
 use super::response::ReadResult;
 use super::upgrade;
 
+/// How long the summary waits for a node that does not respond.
+const NODE_TIMEOUT: Duration = Duration::from_millis(500);
+
 /// `GET /v1/cluster`.
 pub async fn cluster(broker: &Arc<Broker>) -> ReadResult<Cluster> {
-    let (groups, controllers, strangers) = tokio::join!(
+    let (mut groups, reports, controllers, strangers) = tokio::join!(
         raft_groups::all_groups(broker),
+        poll_nodes(broker),
         upgrade::poll_controllers(broker),
         controllers::stranger_warnings(broker)
     );
@@ -40,13 +47,17 @@ pub async fn cluster(broker: &Arc<Broker>) -> ReadResult<Cluster> {
     warnings.extend(strangers);
     let controllers = controllers::describe(broker, controllers);
     warnings.extend(controllers.iter().filter_map(controllers::change_warning));
+    let mut nodes = nodes::all(broker, &groups.value);
+    for (name, report) in reports {
+        apply_report(&name, report.as_ref(), &mut nodes, &mut groups.value);
+    }
     let value = Cluster {
         cluster: broker.cluster.clone(),
         id,
         controllers,
         problems,
         warnings,
-        nodes: nodes::all(broker, &groups.value),
+        nodes,
         groups: groups.value,
         version: env!("CARGO_PKG_VERSION").to_owned(),
         feature_level,
@@ -57,6 +68,47 @@ pub async fn cluster(broker: &Arc<Broker>) -> ReadResult<Cluster> {
     ReadResult {
         value,
         stale: groups.stale,
+    }
+}
+
+/// Asks the nodes that count as live for their state, which is `None` if the request fails. A slow node is left out.
+///
+/// A node counts as live for a while after it has exited. A script that restarts one node after the other must not be told in that
+/// time that the cluster is healthy.
+async fn poll_nodes(broker: &Broker) -> Vec<(String, Option<NodeInfo>)> {
+    let deadline = Instant::now() + NODE_TIMEOUT;
+    let others = broker
+        .peers
+        .nodes()
+        .into_iter()
+        .filter(|node| node.live && !node.is_local);
+    let polls = others.map(|node| async move {
+        let report = broker.peers.fetch_info(&node.name, deadline).await.ok();
+        (report.is_some() || Instant::now() < deadline).then_some((node.name, report))
+    });
+    join_all(polls).await.into_iter().flatten().collect()
+}
+
+/// Corrects what the leaders last heard of a node that has stopped, or has restarted and not opened its replicas yet.
+fn apply_report(name: &str, report: Option<&NodeInfo>, nodes: &mut [Node], groups: &mut [RaftGroup]) {
+    if let Some(node) = nodes.iter_mut().find(|node| node.node == name && report.is_none()) {
+        (node.alive, node.ready) = (false, false);
+    }
+    for group in groups {
+        for member in group.members.iter_mut().filter(|member| member.node == name) {
+            member.alive &= report.is_some();
+            if let Some(reason) = report.and_then(|report| report.closed(group.number)) {
+                member.closed = Some(reason);
+            }
+            if report.is_some_and(|report| {
+                report
+                    .replicas
+                    .get(&group.number)
+                    .is_none_or(|own| own.id != member.replica)
+            }) {
+                member.lag_bytes = None;
+            }
+        }
     }
 }
 

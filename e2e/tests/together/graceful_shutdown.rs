@@ -7,7 +7,9 @@ use std::thread::{sleep, spawn};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
+use flotilla_e2e::admin::at;
 use flotilla_e2e::cluster::{Cluster, Shape};
+use flotilla_e2e::command::{fails, succeeds};
 use flotilla_e2e::{time_bound, timing};
 
 /// What the node is told to wait for clients at most.
@@ -86,5 +88,16 @@ fn a_killed_node_resets_its_connections() -> Result<()> {
         end == Err(ErrorKind::ConnectionReset),
         "the connection ended with {end:?}"
     );
+    Ok(())
+}
+
+/// Otherwise a rolling restart could go on to the next node, and lose the quorum.
+#[test]
+fn health_check_fails_as_soon_as_a_node_has_exited() -> Result<()> {
+    let mut cluster = Cluster::start(3)?;
+    let health = format!("cluster health --http {}", at(cluster.nodes()[0].ports.http));
+    succeeds(&format!("{health} --wait 2m"), "");
+    cluster.terminate(2)?;
+    fails(&health, 1, &["lacks its replica on n3"]);
     Ok(())
 }

@@ -304,7 +304,7 @@ fn machines(facts: &Facts) -> Vec<Finding> {
             FindingKind::Machines,
             format!("No quorum remains without machine {machine}: {}.", list(&stopped)),
             "One failed machine stops them, and can lose acknowledged messages.",
-            "Give each node a machine of its own, and likewise each controller.",
+            "Give each node a machine of its own, and likewise each controller. If machines share a host name, set `machine`.",
         )
     };
     critical.into_iter().map(describe).collect()
