@@ -1,4 +1,4 @@
-//! Makes pulls and pops wait for the delivery limit of their consumer group (`clients/delivery_credit.rs`).
+//! Makes pulls and pops wait for the delivery limit of their consumer group (`delivery_credit.rs` of `connected-clients`).
 //!
 //! All nodes rank the live nodes by a hash, and the first that responds keeps the group's schedule. Nothing is replicated:
 //! after a failover the next node starts a new schedule, which costs one burst. Nodes that cannot reach each other use

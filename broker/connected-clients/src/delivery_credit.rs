@@ -1,4 +1,5 @@
-//! Accounts for the delivery limits of consumer groups, without I/O or a clock. `context/delivery_limit.rs` does the waiting.
+//! Accounts for the delivery limits of consumer groups, without I/O or a clock. `delivery_limit.rs` of `cluster-view` does the
+//! waiting.
 //!
 //! The unit is time: at 500 messages a second, a message costs 2 ms. One node keeps a group's *schedule*, and hands out
 //! consecutive slices of it. A node that has something to deliver reserves a slice, which becomes its *credit* when it

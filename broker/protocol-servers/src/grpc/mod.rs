@@ -1,6 +1,6 @@
 //! Serves the gRPC clients of RocketMQ 5: Go, Python, Node.js, Rust, C#, C++, and the newer Java client.
 //!
-//! This is a thin layer that translates calls into remoting requests, which then take the same paths as those of
+//! This is a thin layer that translates calls into typed requests, which then take the same paths as those of
 //! remoting clients. Any node serves any call. Responses are shaped by the quirks of each client.
 //!
 //! | file | responsibility |
