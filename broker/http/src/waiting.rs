@@ -17,7 +17,7 @@ use super::response::{ApiResponse, ReadResult};
 use super::{messages, topics};
 
 /// Maximum number of messages returned.
-const LISTED_MAX: usize = 256;
+pub const LISTED_MAX: usize = 256;
 
 /// Returns a topic's waiting messages from all Raft groups, oldest first; with `undecided`, only half messages.
 pub async fn list(
