@@ -10,6 +10,7 @@ use std::sync::Arc;
 use flotilla_api::names::RETRY_PREFIX;
 use flotilla_api::remoting::bodies::MessageModel;
 use flotilla_controller::coordinator_slots;
+use flotilla_controller::metadata::Metadata;
 use flotilla_controller::subscription_group::TopicUse;
 use flotilla_replica::Replica;
 use flotilla_state::{ConsumerGroup, State};
@@ -49,10 +50,10 @@ pub fn topics_of(broker: &Broker, consumer_group: &str, subscribed: &[String]) -
 
 /// Returns the lag of a consumer group in the queues of the replicas that this node leads.
 pub fn of_led(broker: &Broker, led: &[Arc<Replica>], consumer_group: &str, light: &LightLags) -> Vec<QueueLag> {
-    let topics = topics_of(broker, consumer_group, &[]);
+    let (topics, metadata) = (topics_of(broker, consumer_group, &[]), broker.metadata.snapshot());
     let queues = led
         .iter()
-        .flat_map(|replica| of_replica(replica, consumer_group, &topics));
+        .flat_map(|replica| of_replica(replica, &metadata, consumer_group, &topics));
     let mut queues: Vec<_> = queues.collect();
     // A queue that moves between the reads of two replicas is open in both. Its later segment ends last.
     queues.sort_unstable_by(|a, b| (&a.topic, a.queue, b.max_offset).cmp(&(&b.topic, b.queue, a.max_offset)));
@@ -69,7 +70,12 @@ pub fn of_led(broker: &Broker, led: &[Arc<Replica>], consumer_group: &str, light
 
 /// Returns the lag in each open queue of a replica that the consumer group has an offset in, or that belongs to a topic
 /// that it consumes.
-pub fn of_replica(replica: &Replica, consumer_group: &str, topics: &BTreeMap<String, TopicUse>) -> Vec<QueueLag> {
+pub fn of_replica(
+    replica: &Replica,
+    metadata: &Metadata,
+    consumer_group: &str,
+    topics: &BTreeMap<String, TopicUse>,
+) -> Vec<QueueLag> {
     let mut queues: Vec<(String, u32)> = replica.state.with(|state| {
         let read = state.consumer_offsets.of_group(consumer_group);
         read.map(|(topic, queue, _)| (topic.to_owned(), queue)).collect()
@@ -91,7 +97,9 @@ pub fn of_replica(replica: &Replica, consumer_group: &str, topics: &BTreeMap<Str
     for some in queues.chunks(QUEUES_PER_LOCK) {
         replica.state.with(|state| {
             let open = some.iter();
-            lags.extend(open.filter_map(|(topic, queue)| of_queue(state, consumer_group, topic, *queue, now_ms)));
+            lags.extend(
+                open.filter_map(|(topic, queue)| of_queue(state, metadata, consumer_group, topic, *queue, now_ms)),
+            );
         });
     }
     for lag in lags
@@ -103,10 +111,18 @@ pub fn of_replica(replica: &Replica, consumer_group: &str, topics: &BTreeMap<Str
     lags
 }
 
-fn of_queue(state: &State, consumer_group: &str, topic: &str, queue: u32, now_ms: i64) -> Option<QueueLag> {
+fn of_queue(
+    state: &State,
+    metadata: &Metadata,
+    consumer_group: &str,
+    topic: &str,
+    queue: u32,
+    now_ms: i64,
+) -> Option<QueueLag> {
     let (id, open) = state.topics.queue(topic, queue)?;
     let consumer_offset = state.consumer_offsets.get(consumer_group, topic, queue);
-    let next = match consumer_offset {
+    let first_start = || Some(metadata.topic(topic)?.queues.get(queue as usize)?.first()?.start);
+    let next = match consumer_offset.or_else(first_start) {
         // Earlier offsets are in other segments, where they may still be unread.
         Some(offset) if open.start > 0 && offset < open.start => offset,
         Some(offset) => offset.max(open.min_offset),

@@ -11,7 +11,7 @@ use flotilla_e2e::command::{fails, succeeds};
 use flotilla_e2e::light_queues::{self, lite_request};
 use flotilla_e2e::pop::{PopAsk, Popper};
 use flotilla_e2e::requests::{consumer_data, heartbeat_request, unregister_request};
-use flotilla_e2e::wait;
+use flotilla_e2e::{moves, wait};
 use serde_json::{Value, json};
 
 use super::console::Browser;
@@ -108,6 +108,19 @@ fn acknowledged_messages_behind_a_waiting_retry_are_no_lag_and_queues_without_an
         popped.iter().try_for_each(|message| popper.ack(message))?;
     }
     await_lag(&cluster, 2).map(drop)
+}
+
+#[test]
+fn a_moved_queue_without_an_offset_counts_the_messages_in_its_earlier_raft_group() -> Result<()> {
+    let cluster = Cluster::steady(3)?;
+    cluster.http(0).create_topic("t", 1)?;
+    let mut member = cluster.client(0)?;
+    member.call_ok(heartbeat_request("c1", &[consumer_data(GROUP, "t", "*")], &[]))?;
+    send(&cluster, "t", 0, 6)?;
+    await_lag(&cluster, 6)?;
+    moves::move_elsewhere(&cluster.http(0), "t", 0, TIMEOUT)?;
+    send(&cluster, "t", 0, 1)?;
+    await_lag(&cluster, 7).map(drop)
 }
 
 #[test]
