@@ -50,10 +50,10 @@ pub fn topics_of(broker: &Broker, consumer_group: &str, subscribed: &[String]) -
 
 /// Returns the lag of a consumer group in the queues of the replicas that this node leads.
 pub fn of_led(broker: &Broker, led: &[Arc<Replica>], consumer_group: &str, light: &LightLags) -> Vec<QueueLag> {
-    let (topics, metadata) = (topics_of(broker, consumer_group, &[]), broker.metadata.snapshot());
+    let topics = topics_of(broker, consumer_group, &[]);
     let queues = led
         .iter()
-        .flat_map(|replica| of_replica(replica, &metadata, consumer_group, &topics));
+        .flat_map(|replica| of_replica(broker, replica, consumer_group, &topics));
     let mut queues: Vec<_> = queues.collect();
     // A queue that moves between the reads of two replicas is open in both. Its later segment ends last.
     queues.sort_unstable_by(|a, b| (&a.topic, a.queue, b.max_offset).cmp(&(&b.topic, b.queue, a.max_offset)));
@@ -71,8 +71,8 @@ pub fn of_led(broker: &Broker, led: &[Arc<Replica>], consumer_group: &str, light
 /// Returns the lag in each open queue of a replica that the consumer group has an offset in, or that belongs to a topic
 /// that it consumes.
 pub fn of_replica(
+    broker: &Broker,
     replica: &Replica,
-    metadata: &Metadata,
     consumer_group: &str,
     topics: &BTreeMap<String, TopicUse>,
 ) -> Vec<QueueLag> {
@@ -94,11 +94,19 @@ pub fn of_replica(
     queues.sort_unstable();
     queues.dedup();
     let (mut lags, now_ms) = (Vec::with_capacity(queues.len()), replica.clock.now_ms());
+    let metadata = broker.metadata.snapshot();
     for some in queues.chunks(QUEUES_PER_LOCK) {
+        // Before the lock, because this reads other replicas.
+        let firsts = some
+            .iter()
+            .map(|(topic, queue)| first_offset(broker, &metadata, replica, topic, *queue));
+        let firsts: Vec<Option<i64>> = firsts.collect();
         replica.state.with(|state| {
-            let open = some.iter();
+            let open = some.iter().zip(firsts);
             lags.extend(
-                open.filter_map(|(topic, queue)| of_queue(state, metadata, consumer_group, topic, *queue, now_ms)),
+                open.filter_map(|((topic, queue), first)| {
+                    of_queue(state, consumer_group, topic, *queue, first, now_ms)
+                }),
             );
         });
     }
@@ -111,18 +119,31 @@ pub fn of_replica(
     lags
 }
 
+/// Returns an offset before which no segment of a queue has a message. If the queue has moved, that offset is exact only if this
+/// node has a replica of the first segment.
+fn first_offset(broker: &Broker, metadata: &Metadata, replica: &Replica, name: &str, queue: u32) -> Option<i64> {
+    let (uid, _) = replica.state.topic_identity(name)?;
+    let topic = metadata.topic(name).filter(|topic| topic.id == uid)?;
+    let first = topic.queues.get(queue as usize)?.first()?;
+    if first.end.is_none() && first.group == replica.number {
+        return Some(first.start);
+    }
+    let holder = broker.replicas.get(first.group);
+    let segment = holder.and_then(|holder| holder.state.segment(name, queue, first.generation));
+    Some(segment.map_or(first.start, |segment| segment.min_offset))
+}
+
 fn of_queue(
     state: &State,
-    metadata: &Metadata,
     consumer_group: &str,
     topic: &str,
     queue: u32,
+    first: Option<i64>,
     now_ms: i64,
 ) -> Option<QueueLag> {
     let (id, open) = state.topics.queue(topic, queue)?;
     let consumer_offset = state.consumer_offsets.get(consumer_group, topic, queue);
-    let first_start = || Some(metadata.topic(topic)?.queues.get(queue as usize)?.first()?.start);
-    let next = match consumer_offset.or_else(first_start) {
+    let next = match consumer_offset.max(first) {
         // Earlier offsets are in other segments, where they may still be unread.
         Some(offset) if open.start > 0 && offset < open.start => offset,
         Some(offset) => offset.max(open.min_offset),

@@ -11,7 +11,7 @@ use flotilla_e2e::command::{fails, succeeds};
 use flotilla_e2e::light_queues::{self, lite_request};
 use flotilla_e2e::pop::{PopAsk, Popper};
 use flotilla_e2e::requests::{consumer_data, heartbeat_request, unregister_request};
-use flotilla_e2e::{moves, wait};
+use flotilla_e2e::{filler, moves, wait};
 use serde_json::{Value, json};
 
 use super::console::Browser;
@@ -121,6 +121,28 @@ fn a_moved_queue_without_an_offset_counts_the_messages_in_its_earlier_raft_group
     moves::move_elsewhere(&cluster.http(0), "t", 0, TIMEOUT)?;
     send(&cluster, "t", 0, 1)?;
     await_lag(&cluster, 7).map(drop)
+}
+
+#[test]
+fn expired_messages_of_a_moved_queue_are_no_lag() -> Result<()> {
+    let cluster = Cluster::steady(3)?;
+    let (http, mut client) = (cluster.http(0), cluster.client(0)?);
+    http.put_retrying(
+        "/v1/topics/t",
+        &json!({ "queues": 1, "retention": { "bytes": 100_000 } }),
+    )?;
+    client.call_ok(heartbeat_request("c1", &[consumer_data(GROUP, "t", "*")], &[]))?;
+    (0..200).try_for_each(|number| client.send("t", 0, &filler::text(number, 1_000)).map(drop))?;
+    wait::until("messages expire", TIMEOUT, || {
+        Ok((client.min_offset("t", 0)? > 0).then_some(()))
+    })?;
+    moves::move_elsewhere(&http, "t", 0, TIMEOUT)?;
+    wait::until("the lag is what is retained", TIMEOUT, || {
+        let retained = 200 - client.min_offset("t", 0)?;
+        let lag = http.get_ok(&format!("/v1/consumer-groups/{GROUP}"))?["lag"].take();
+        ensure!(retained > 0 && lag == retained, "lag {lag}, retained {retained}");
+        Ok(Some(()))
+    })
 }
 
 #[test]

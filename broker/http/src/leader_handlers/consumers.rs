@@ -84,9 +84,8 @@ pub fn local_progress(
     replica: &Replica,
     topics: &ByGroup<Vec<String>>,
 ) -> ByGroup<Vec<ConsumerQueue>> {
-    let metadata = broker.metadata.snapshot();
     let progress = topics.iter().map(|(name, subscribed)| {
-        let queues = lags::of_replica(replica, &metadata, name, &lags::topics_of(broker, name, subscribed));
+        let queues = lags::of_replica(broker, replica, name, &lags::topics_of(broker, name, subscribed));
         (name.clone(), describe_queues(replica, queues))
     });
     progress.collect()
