@@ -272,11 +272,26 @@ impl Http {
         queues.iter().map(owner).collect()
     }
 
-    /// Logs a digest point and returns the digests that the replicas computed at it.
-    pub fn digests(&self, group: &str) -> Result<Vec<Digest>> {
+    /// Logs a digest point and returns the digests that the replicas computed at it. If the request times out before they have
+    /// finished, waits for up to `patience`, because another request would make them start over.
+    pub fn digests(&self, group: &str, patience: Duration) -> Result<Vec<Digest>> {
         let path = format!("/v1/groups/{group}/digest");
-        let (status, body) = self.post(&path, &json!({}))?;
-        ensure!(status == 200, "POST {path}: {status} {body}");
+        let (status, mut body) = self.post(&path, &json!({}))?;
+        let unfinished = body["detail"].as_str().and_then(|detail| {
+            let (index, _) = detail.split_once(" at log index ")?.1.split_once(';')?;
+            index.parse::<u64>().ok()
+        });
+        match unfinished {
+            None => ensure!(status == 200, "POST {path}: {status} {body}"),
+            Some(index) => {
+                body = wait::at_most(&format!("the digests of {group} at {index}"), patience, || {
+                    let shown = self.get_ok(&format!("/v1/groups/{group}"))?;
+                    let mut members = shown["members"].as_array().into_iter().flatten();
+                    let is_done = members.all(|member| member["digest"]["index"] == index);
+                    Ok(is_done.then_some(shown))
+                })?;
+            }
+        }
         let Some(members) = body["members"].as_array() else {
             bail!("POST {path}: no members in {body}")
         };

@@ -139,7 +139,7 @@ impl Cluster {
                 if !self.groups()?.contains(&group) {
                     return Ok(Some(Vec::new()));
                 }
-                let digests = self.any_http()?.digests(&group)?;
+                let digests = self.any_http()?.digests(&group, limit / 4)?;
                 let complete = digests.len() == self.shape.replicas;
                 Ok((complete && digests.iter().all(|digest| digest.index == digests[0].index)).then_some(digests))
             })?;

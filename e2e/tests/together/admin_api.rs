@@ -1,14 +1,16 @@
 //! Tests the admin API: any node responds for the whole cluster, a write is visible to the next read on any node, and a
 //! rejected request reports its reason and changes nothing.
 
+use std::time::Duration;
+
 use anyhow::ensure;
 use flotilla_e2e::admin::{
     EMPTY, SOON, all, ask, at, found, get, is_problem, one, owner, queues, send, steady_three, topics,
 };
 use flotilla_e2e::cluster::{CLUSTER_NAME, Cluster};
-use flotilla_e2e::http::{Answer, Http};
+use flotilla_e2e::http::{Answer, Digest, Http};
 use flotilla_e2e::process::Node;
-use flotilla_e2e::{retry, wait};
+use flotilla_e2e::{retry, time_bound, wait};
 use serde_json::{Value, json};
 
 /// One more than a message may have.
@@ -379,4 +381,25 @@ fn concurrent_digest_requests_get_responses_during_membership_changes() {
             });
         }
     });
+}
+
+#[test]
+fn a_digest_that_outlasts_its_request_appears_in_the_raft_group() -> anyhow::Result<()> {
+    let cluster = Cluster::steady(3)?;
+    let leader = cluster.leader("g1")?;
+    let slow = (leader + 1) % 3;
+    cluster.pause(slow)?;
+    let digests = std::thread::scope(|scope| {
+        let http = cluster.http(leader);
+        let request = scope.spawn(move || http.digests("g1", Duration::from_secs(120)));
+        // Longer than the request's timeout.
+        std::thread::sleep(Duration::from_secs(12));
+        cluster.resume(slow)?;
+        request.join().expect("no panic")
+    })?;
+    // After a stall, the paused node no longer counts as live, and is left out.
+    time_bound!(digests.len() == 3, "{digests:?}");
+    let is_same = |pair: &[Digest]| (pair[0].index, &pair[0].value) == (pair[1].index, &pair[1].value);
+    assert!(digests.len() >= 2 && digests.windows(2).all(is_same), "{digests:?}");
+    Ok(())
 }

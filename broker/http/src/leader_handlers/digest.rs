@@ -89,7 +89,13 @@ pub async fn compare(broker: &Broker, replica: &Replica, deadline: Instant) -> R
             return Err(Problem::not_leader());
         }
         if Instant::now() + POLL_INTERVAL >= deadline {
-            let detail = format!("timed out waiting for the digest of {}", missing.join(", "));
+            let detail = format!(
+                "timed out waiting for the digest of {} at log index {}; a large state takes longer, so compare the digests later \
+                 with `flotilla raft-group describe {}`, because another request starts over",
+                missing.join(", "),
+                comparison.index,
+                replica.name
+            );
             return Err(Problem::unavailable(detail).unknown());
         }
         tokio::time::sleep(POLL_INTERVAL).await;
