@@ -22,11 +22,13 @@ pub async fn in_group(
     undecided: bool,
     max: usize,
 ) -> Result<Vec<WaitingMessage>, Problem> {
-    let wanted = |what: WaitKind| !undecided || what.is_undecided();
+    let wanted = move |what: WaitKind| !undecided || what.is_undecided();
     let mut reader = EntryReader::new(replica);
     let (mut messages, mut ids) = (Vec::new(), BTreeSet::new());
     let group = (replica.number, replica.name.clone());
-    for waiting in replica.state.waiting_for(topic, max, wanted) {
+    let name = topic.to_owned();
+    let in_memory = replica.read_state(move |state| Ok(state.waiting_for(&name, max, wanted)));
+    for waiting in in_memory.await.map_err(internal)? {
         let place = waiting.message.place;
         let frame = reader.frame(place.log_index(), place.slot()).await.map_err(internal)?;
         // Without a frame, the message has since been delivered and trimmed from the log.

@@ -14,10 +14,10 @@ use flotilla_errors::{ErrorKind, Failure};
 use flotilla_replica::entry_reader::{CopyOutcome, EntryReader};
 use flotilla_replica::{Replica, entry_reader};
 use flotilla_state::records::QueueId;
-use flotilla_state::waiting::WaitingId;
 use flotilla_state::waiting::paged::{PagedKey, PagedMessage};
+use flotilla_state::waiting::{WaitKind, WaitingId};
 use flotilla_state::{Append, FrameHead, message_frame};
-use flotilla_store::machine::{LocatedMessage, StateReader, WAITING_SCAN_MAX, WaitingMessage};
+use flotilla_store::machine::{LocatedMessage, StateReader, WaitingMessage};
 
 /// Messages that a search reads from the log, and from those that are paged out. Neither has an index by id or key.
 const LOG_SCAN_MAX: usize = 10_000;
@@ -93,14 +93,12 @@ async fn find_at(replica: &Replica, position: Position) -> io::Result<(Option<Fo
 /// stopped at its limit.
 pub async fn with_unique_key(replica: &Replica, topic: &str, key: &str) -> Result<(Option<BytesMut>, bool), Failure> {
     let search = async {
-        let halves = replica
-            .state
-            .waiting_for(topic, LOG_SCAN_MAX, |what| what.is_undecided());
-        let delayed = replica
-            .state
-            .waiting_for(topic, LOG_SCAN_MAX, |what| what.is_deliverable());
-        let is_cut =
-            halves.len().max(delayed.len()) == LOG_SCAN_MAX || replica.state.waiting_in_memory().0 > WAITING_SCAN_MAX;
+        let name = topic.to_owned();
+        let kinds = [WaitKind::is_undecided, WaitKind::is_deliverable];
+        let scans =
+            replica.read_state(move |state| Ok(kinds.map(|wanted| state.waiting_for(&name, LOG_SCAN_MAX, wanted))));
+        let [halves, delayed] = scans.await?;
+        let is_cut = halves.len().max(delayed.len()) == LOG_SCAN_MAX;
         let mut reader = EntryReader::new(replica);
         for waiting in halves.iter().chain(&delayed) {
             let sent = in_memory(replica, &mut reader, waiting).await?;

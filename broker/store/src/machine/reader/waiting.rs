@@ -54,7 +54,7 @@ pub struct RemoteDueMessages {
     pub paged: Vec<PagedKey>,
 }
 
-/// Maximum number of messages that one listing scans, because it blocks apply.
+/// Maximum number of messages that are scanned at a time, because a scan blocks apply.
 pub const SCAN_MAX: usize = 100_000;
 
 impl StateReader {
@@ -73,18 +73,22 @@ impl StateReader {
         self.with(|state| (state.waiting.in_memory(), state.waiting.undecided()))
     }
 
-    /// Returns up to `max` waiting messages of a topic that are in memory, oldest first. Scans only the `SCAN_MAX`
-    /// oldest messages of the Raft group.
+    /// Returns up to `max` waiting messages of a topic that are in memory, oldest first. Lets apply continue after every
+    /// `SCAN_MAX` messages.
     pub fn waiting_for(&self, topic: &str, max: usize, wanted: impl Fn(WaitKind) -> bool) -> Vec<WaitingMessage> {
-        self.with(|state| {
-            let Some(topic) = state.topics.id(topic) else {
-                return Vec::new();
-            };
-            let all = state.waiting.from(WaitingId(0)).take(SCAN_MAX);
-            let all = all.filter(|(_, message)| message.queue.topic() == topic && wanted(message.what));
-            let all = all.filter_map(|(id, message)| with_topic(state, id, *message));
-            all.take(max).collect()
-        })
+        let Some(topic) = self.with(|state| state.topics.id(topic)) else {
+            return Vec::new();
+        };
+        let is_wanted = |message: &WaitingRecord| message.queue.topic() == topic && wanted(message.what);
+        let (mut all, mut from) = (Vec::new(), WaitingId(0));
+        loop {
+            let (found, next) = self.waiting_where(from, max - all.len(), is_wanted);
+            all.extend(found);
+            if next == WaitingId(0) || all.len() == max {
+                return all;
+            }
+            from = next;
+        }
     }
 
     /// Returns up to `max` due messages for queues that are open here.

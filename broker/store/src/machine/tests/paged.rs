@@ -7,6 +7,7 @@ use flotilla_state::waiting::paged::{PagedChange, PagedDispatch, PagedKey, Paged
 use flotilla_state::waiting::{WaitKind, WaitingChange, WaitingId};
 
 use super::*;
+use crate::machine::WAITING_SCAN_MAX;
 
 const QUEUE: QueueId = QueueId::new(0, 0);
 const NOT_WAITING: Reply = Reply::Refused(Refusal::NotWaiting);
@@ -84,6 +85,21 @@ fn paged_messages_free_memory_and_log_and_sort_by_due_time() {
         .map(|read| (read.key.due_ms, read.key.id.slot()))
         .collect();
     assert_eq!(keys, [(-5, 1), (200, 2), (300, 0)]);
+}
+
+#[test]
+fn a_listing_finds_a_half_message_behind_more_delayed_ones_than_one_scan_covers() {
+    let mut node = with_topic();
+    let delayed = vec![in_memory(100); 1_000];
+    for _ in 0..=WAITING_SCAN_MAX / delayed.len() {
+        node.apply(&delayed);
+    }
+    let (what, due_ms) = (WaitKind::Half, 200);
+    node.apply(&[framed(FrameHead::Wait { what, due_ms })]);
+    let halves = node.reader.waiting_for("T", 9, WaitKind::is_undecided);
+    assert_eq!(halves.iter().map(|half| half.message.what).collect::<Vec<_>>(), [what]);
+    let max = WAITING_SCAN_MAX + 1;
+    assert_eq!(node.reader.waiting_for("T", max, |_| true).len(), max);
 }
 
 #[test]
