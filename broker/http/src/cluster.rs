@@ -77,12 +77,12 @@ pub async fn cluster(broker: &Arc<Broker>) -> ReadResult<Cluster> {
 /// time that the cluster is healthy.
 async fn poll_nodes(broker: &Broker) -> Vec<(String, Option<NodeInfo>)> {
     let deadline = Instant::now() + NODE_TIMEOUT;
-    let others = broker
-        .peers
-        .nodes()
-        .into_iter()
-        .filter(|node| node.live && !node.is_local);
-    let polls = others.map(|node| async move {
+    let live = broker.peers.nodes().into_iter().filter(|node| node.live);
+    let polls = live.map(|node| async move {
+        if node.is_local {
+            // A controller has no `info` of its own, and is left out.
+            return Some((node.name, Some(cluster_health::with_storage(broker, node.info?))));
+        }
         let report = broker.peers.fetch_info(&node.name, deadline).await.ok();
         (report.is_some() || Instant::now() < deadline).then_some((node.name, report))
     });
