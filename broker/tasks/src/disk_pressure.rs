@@ -133,7 +133,7 @@ pub fn log_file_bytes(broker: &Broker, replica: &Replica) -> u64 {
         .iter()
         .map(|(_, disk)| disk.reserve_bytes(settings.policy.disk_used_percent_max));
     let bytes_max = bytes_max.min(reserves.min().unwrap_or(u64::MAX) / RESERVE_DIVISOR);
-    file_bytes_for(free_share, log_bytes, settings.policy.retention_bytes).min(bytes_max)
+    file_bytes_for(free_share, log_bytes, broker.retention().bytes).min(bytes_max)
 }
 
 /// Returns the file size for a log of `log_bytes` whose share of the free space is `free_share`.
