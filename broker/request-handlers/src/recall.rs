@@ -20,9 +20,7 @@ pub async fn recall(broker: &Arc<Broker>, request: &Recall<'_>, origin: &Origin)
     let handle = decode_handle(request)?;
     existing_topic(broker, &handle.topic).await?;
     handle.check_time(broker.clock.now_ms())?;
-    let known: Vec<u16> = broker
-        .metadata
-        .read(|metadata| metadata.groups.keys().copied().collect());
+    let known = broker.directory.group_numbers();
     // A delayed message stays in the Raft group that accepted it, even if its queue moves.
     let groups = match handle.position.map(Position::group) {
         Some(group) if known.contains(&group) => vec![group],

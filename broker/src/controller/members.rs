@@ -178,23 +178,24 @@ impl MemberSync {
     /// Joins again if the leader has another address for this controller, so that it cannot reach it to find out.
     ///
     /// Only a learner with an empty log does so. Otherwise a copy of a data directory could take over its original's votes.
-    async fn correct_address(&self, statuses: &BTreeMap<String, Status>) -> Option<()> {
-        let leader = statuses.get(&self.book.leader()?)?;
-        let known = leader.controllers.get(&self.name)?;
-        let address = self.book.address(&self.name)?;
-        if known.address == address || known.replica != self.replica || leader.voters.contains_key(&self.replica) {
-            return None;
+    async fn correct_address(&self, statuses: &BTreeMap<String, Status>) {
+        if let Some(leader) = self.book.leader().and_then(|leader| statuses.get(&leader))
+            && let Some(known) = leader.controllers.get(&self.name)
+            && let Some(address) = self.book.address(&self.name)
+            && known.address != address
+            && known.replica == self.replica
+            && !leader.voters.contains_key(&self.replica)
+        {
+            let (name, volume) = (self.name.clone(), known.volume.clone());
+            let request = Request::Join { name, address, volume };
+            let deadline = std::time::Instant::now() + CHANGE_TIMEOUT;
+            let response = self.others.send_to_leader(&request, deadline).await;
+            info!(
+                recorded = known.address,
+                ?response,
+                "asked the leader to correct this controller's address"
+            );
         }
-        let (name, volume) = (self.name.clone(), known.volume.clone());
-        let request = Request::Join { name, address, volume };
-        let deadline = std::time::Instant::now() + CHANGE_TIMEOUT;
-        let response = self.others.send_to_leader(&request, deadline).await;
-        info!(
-            recorded = known.address,
-            ?response,
-            "asked the leader to correct this controller's address"
-        );
-        Some(())
     }
 
     /// Returns the command that records the address of a controller whose volume responds at another than the recorded one.

@@ -448,10 +448,11 @@ fn retention_of(report: &ProcessReport) -> Retention {
 
 fn free_space(facts: &Facts) -> Vec<Finding> {
     let groups = &facts.cluster.groups;
+    let retentions = reported(&facts.nodes).map(|(_, report)| retention_of(report));
+    let longest = retentions.reduce(Retention::union);
     let mut all = Vec::new();
     for (name, report) in reported(&facts.nodes).filter(|(_, report)| report.disk.error.is_none()) {
-        let others = reported(&facts.nodes).map(|(_, other)| retention_of(other));
-        let retention = others.fold(retention_of(report), Retention::union);
+        let retention = longest.unwrap_or_else(|| retention_of(report));
         let (mut needed, mut capacity) = (0_u64, report.disk.usable_bytes + report.disk.archive_bytes);
         let is_here = |group: &&RaftGroup| group.members.iter().any(|member| member.node == name);
         for group in groups.iter().filter(is_here) {
