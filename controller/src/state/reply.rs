@@ -120,7 +120,7 @@ pub enum Refusal {
     #[error("no other node can take a replica of {0}")]
     TooFewNodes(String),
     /// The node has replicas.
-    #[error("the node still has replicas; evacuate it first")]
+    #[error("the node still has replicas; evacuate it first, after recovering any Raft group that has lost its quorum")]
     NodeInUse,
     /// Too few nodes have registered to create a Raft group.
     #[error("no Raft group exists yet; start as many nodes as `policy.replicas`, or lower it on the controllers")]

@@ -236,7 +236,7 @@ fn cli_checks_creates_pauses_resumes_and_deletes_a_link() -> Result<()> {
     let (source, target) = pair()?;
     let command = |rest: &str| format!("{} links {LINK} {rest}", target.admin_command(0));
     let from = format!("--source {} --topics orders,pay*", source.name_servers());
-    assert!(succeeds(&command(&format!("--check {from}")), "").contains("1 topics with 2 queues"));
+    assert!(succeeds(&command(&format!("--check {from}")), "").contains("1 topic with 2 queues"));
     fails(&command("--put"), 2, &["--source"]);
     fails(&command("--pause"), 1, &["does not exist"]);
 

@@ -57,7 +57,8 @@ pub fn handshake_error(error: io::Error) -> io::Error {
     if !is_unanswered {
         return error;
     }
-    let advice = "if it has TLS disabled, connect without --trust";
+    let advice =
+        "if it has TLS disabled, connect without --trust; if it is a load balancer, check that a node is ready";
     let message = format!("the server did not answer the TLS handshake ({error}); {advice}");
     io::Error::new(error.kind(), message)
 }

@@ -52,10 +52,12 @@ async fn examine(
     let mut survey = survey::survey(broker, source, name, settings).await?;
     findings.append(&mut survey.findings);
     let queues: usize = survey.topics.iter().map(|(_, queues)| queues.len()).sum();
+    let counted = |count: usize, noun: &str| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
     let summary = format!(
-        "{} topics with {queues} queues and {} consumer groups would be copied from {}",
-        survey.topics.len(),
-        survey.groups.len(),
+        "{} with {} and {} would be copied from {}",
+        counted(survey.topics.len(), "topic"),
+        counted(queues, "queue"),
+        counted(survey.groups.len(), "consumer group"),
         survey.masters.join(", ")
     );
     findings.push(finding(Severity::Info, "source".to_owned(), summary));
