@@ -13,7 +13,7 @@ use flotilla_e2e::clock::now_ms;
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::settings::sized;
 use flotilla_e2e::transaction::{Half, half_request};
-use flotilla_e2e::{progress, wait};
+use flotilla_e2e::{filler, progress, wait};
 use serde_json::json;
 
 use super::idle::measure_idle;
@@ -23,6 +23,8 @@ use crate::alone;
 const DISTANT: &str = "distant";
 const SAMPLE: &str = "sample";
 const QUEUES: u64 = 12;
+/// Enough to fill the logs' tails in memory before the smaller size is measured. Otherwise those buffers count as growth.
+const BODY_BYTES: usize = 100;
 const DAY_MS: u64 = 86_400_000;
 /// One message in this many is due during the run.
 const SAMPLE_PERIOD: u64 = 1_000;
@@ -32,7 +34,7 @@ const KILLED: usize = 2;
 fn delayed(topic: &str, queue: u64, number: u64, delay_ms: u64) -> RemotingCommand {
     let due_ms = now_ms() + delay_ms as i64;
     let due = properties::encode([(properties::TIMER_DELIVER_MS, due_ms.to_string())]);
-    send_request(topic, queue as i64, format!("{number:032}")).with_field("properties", due)
+    send_request(topic, queue as i64, filler::text(number, BODY_BYTES)).with_field("properties", due)
 }
 
 /// Sends the messages with these numbers. Distant ones are due within the week after next, in random order.
@@ -67,8 +69,8 @@ fn mean_mib(cluster: &Cluster, stored: Range<u64>) -> Result<f64> {
     Ok(readings.iter().sum::<f64>() / readings.len() as f64)
 }
 
-/// Sends through two nodes, and returns their memory during the `last` messages. Except in the first fill, the third
-/// node is killed a quarter of the way.
+/// Sends through two nodes, and returns their memory during the `last` messages. The third node is killed a quarter
+/// of the way, at both sizes: the others then lead its Raft group and keep more buffers, however many messages wait.
 fn fill(cluster: &mut Cluster, numbers: Range<u64>, last: u64, sample_delay_ms: u64) -> Result<f64> {
     let clients = [cluster.client(0)?, cluster.client(1)?];
     let mib = std::thread::scope(|scope| {
@@ -77,13 +79,11 @@ fn fill(cluster: &mut Cluster, numbers: Range<u64>, last: u64, sample_delay_ms: 
             scope.spawn(move || load(client, numbers, sample_delay_ms))
         });
         let producers: Vec<_> = halves.collect();
-        if numbers.start > 0 {
-            let quarter = numbers.start + (numbers.end - numbers.start) / 4;
-            let is_time = || Ok((on_disk(cluster, 0)? >= quarter).then_some(()));
-            wait::until("a quarter is stored", Duration::from_secs(600), is_time)?;
-            cluster.kill(KILLED)?;
-            cluster.launch(KILLED)?;
-        }
+        let quarter = numbers.start + (numbers.end - numbers.start) / 4;
+        let is_time = || Ok((on_disk(cluster, 0)? >= quarter).then_some(()));
+        wait::until("a quarter is stored", Duration::from_secs(600), is_time)?;
+        cluster.kill(KILLED)?;
+        cluster.launch(KILLED)?;
         let mib = mean_mib(cluster, numbers.end - last..numbers.end);
         producers
             .into_iter()
