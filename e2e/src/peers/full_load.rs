@@ -102,14 +102,16 @@ fn measure_rocketmq(java: &Java, servers: Java, load: FullLoad) -> Result<FullLo
 }
 
 fn table(results: &[(&str, Vec<FullLoadRun>)]) -> String {
-    let mut text = "| System | Sent/s | Consumed/s | Share of the possible rate | CPU time per consumed message, µs | \
-                    End to end p50, ms | Failed sends |\n|---|--:|--:|--:|--:|--:|--:|\n"
+    let mut text = "| System | Sent/s | Consumed/s | Range of the runs | Share of the possible rate | \
+                    CPU time per consumed message, µs | End to end p50, ms | Failed sends |\n|---|--:|--:|--:|--:|--:|--:|--:|\n"
         .to_owned();
     for (name, runs) in results {
         let median = |measure: fn(&FullLoadRun) -> f64| rounded(median_of(runs, measure));
+        let rates = runs.iter().map(|run| run.consumed.messages_per_second);
+        let [lowest, highest] = [f64::min, f64::max].map(|pick| rounded(rates.clone().fold(f64::NAN, pick)));
         let _ = writeln!(
             text,
-            "| {name} | {} | {} | {} | {} | {} | {} |",
+            "| {name} | {} | {} | {lowest} to {highest} | {} | {} | {} | {} |",
             median(|run| run.sent_per_second),
             median(|run| run.consumed.messages_per_second),
             median(FullLoadRun::share),

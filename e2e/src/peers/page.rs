@@ -1,5 +1,6 @@
 //! Formats the results as the Markdown of `docs/speed.md`.
 
+use std::cmp::Ordering;
 use std::ops::Range;
 
 use anyhow::{Context as _, Result};
@@ -24,58 +25,71 @@ pub(super) fn rounded(value: f64) -> String {
     text
 }
 
-/// A measure's name, and how to read it from a run.
-type Measure = (&'static str, fn(&Run) -> Option<f64>);
+/// Whether more or less of a measure is better, and how to read it from a run.
+type Measure = (Ordering, fn(&Run) -> Option<f64>);
 
-/// The only measure in which more is better.
-const RATE: Measure = ("rate", |run| Some(run.messages_per_second));
-const CPU: Measure = ("CPU time", |run| Some(run.cpu_us));
-const P50: Measure = ("median latency", |run| Some(run.p50_ms));
-const P99: Measure = ("p99 latency", |run| Some(run.p99_ms));
-const DEVICE_BYTES: Measure = ("device bytes", |run| run.device_bytes);
-const LOG_BYTES: Measure = ("log bytes", |run| run.log_bytes);
+const RATE: Measure = (Ordering::Greater, |run| Some(run.messages_per_second));
+const CPU: Measure = (Ordering::Less, |run| Some(run.cpu_us));
+const P50: Measure = (Ordering::Less, |run| Some(run.p50_ms));
+const P99: Measure = (Ordering::Less, |run| Some(run.p99_ms));
+const DEVICE_BYTES: Measure = (Ordering::Less, |run| run.device_bytes);
+const LOG_BYTES: Measure = (Ordering::Less, |run| run.log_bytes);
 
-/// Returns the measures of a workload that the tables show.
-fn measures(workload: usize) -> &'static [Measure] {
-    match WORKLOADS[workload].load {
-        Load::Paced(_) => &[P50, P99, CPU, LOG_BYTES],
-        _ if ORDERS.contains(&workload) => &[RATE, CPU, LOG_BYTES],
-        _ if workload == SINGLE => &[RATE, CPU, P50],
-        _ if workload == PIPELINED => &[RATE, CPU, DEVICE_BYTES],
-        _ => &[RATE, CPU],
+/// A system in a table, and Flotilla to compare it with.
+#[derive(Clone, Copy)]
+struct Row<'a> {
+    system: &'a System,
+    own: &'a System,
+}
+
+impl Row<'_> {
+    /// Returns the median, in bold if the system's worst run was better than Flotilla's best.
+    fn cell(self, workload: usize, (better, read): Measure) -> String {
+        let Some(median) = self.system.median(workload, read).map(rounded) else {
+            return String::new();
+        };
+        let [mut theirs, ours] = [self.system, self.own].map(|system| system.runs[workload].iter().filter_map(read));
+        let ours: Vec<f64> = ours.collect();
+        match !ours.is_empty() && theirs.all(|value| ours.iter().all(|own| value.total_cmp(own) == better)) {
+            true => format!("**{median}**"),
+            false => median,
+        }
+    }
+
+    /// Returns the latencies of a paced workload or the rate of a closed loop, with the CPU time.
+    fn speed_cell(self, workload: usize) -> String {
+        let cell = |measure| self.cell(workload, measure);
+        match WORKLOADS[workload].load {
+            Load::Paced(_) => format!("{} / {} ({})", cell(P50), cell(P99), cell(CPU)),
+            Load::Closed(_) => format!("{} ({})", cell(RATE), cell(CPU)),
+        }
     }
 }
 
-fn cell(system: &System, workload: usize, measure: Measure) -> String {
-    system.median(workload, measure.1).map(rounded).unwrap_or_default()
-}
-
-/// Returns the latencies of a paced workload or the rate of a closed loop, with the CPU time.
-fn speed_cell(system: &System, workload: usize) -> String {
-    let cell = |measure| cell(system, workload, measure);
-    match WORKLOADS[workload].load {
-        Load::Paced(_) => format!("{} / {} ({})", cell(P50), cell(P99), cell(CPU)),
-        Load::Closed(_) => format!("{} ({})", cell(RATE), cell(CPU)),
-    }
-}
-
-/// A further column of a table: its title, and its cell for a system.
-type Column = (&'static str, fn(&System) -> String);
+/// A further column of a table: its title, its workload and its measure.
+type Column = (&'static str, usize, Measure);
 
 /// Returns a table of the systems that ran `workloads`, with a column for each, or nothing if none ran them.
 fn table(
     systems: &[System],
     caption: &str,
     workloads: Range<usize>,
-    cell: impl Fn(&System, usize) -> String,
+    cell: impl Fn(Row, usize) -> String,
     further: &[Column],
 ) -> String {
     let titles = WORKLOADS[workloads.clone()].iter().map(|workload| workload.name);
     let titles: Vec<&str> = titles.chain(further.iter().map(|column| column.0)).collect();
     let mut rows = String::new();
     for system in systems.iter().filter(|system| system.ran(workloads.clone())) {
-        let cells = workloads.clone().map(|workload| cell(system, workload));
-        let cells: Vec<String> = cells.chain(further.iter().map(|column| column.1(system))).collect();
+        let row = Row {
+            system,
+            own: &systems[0],
+        };
+        let cells = workloads.clone().map(|workload| cell(row, workload));
+        let further = further
+            .iter()
+            .map(|&(_, workload, measure)| row.cell(workload, measure));
+        let cells: Vec<String> = cells.chain(further).collect();
         rows += &format!("| {} | {} | {} |\n", system.name, system.durability, cells.join(" | "));
     }
     if rows.is_empty() {
@@ -85,21 +99,21 @@ fn table(
     format!("{caption}\n\n| System | Acknowledged after | {titles} |\n|---|---|{alignments}\n{rows}\n")
 }
 
-/// Returns the method, the tables, the chart and the measures in which the first system loses.
+/// Returns the method, the tables and the chart. The first system is Flotilla.
 pub(super) fn results(systems: &[System], method: &str) -> String {
     let mut text = format!("{method}\n\n");
     text += &table(
         systems,
         "Bodies of 128 random bytes. Messages per second, with CPU time in µs in parentheses:",
         RANDOM,
-        speed_cell,
+        |row, workload| row.speed_cell(workload),
         &[
-            ("Median latency of a single producer, ms", |system| {
-                cell(system, SINGLE, P50)
-            }),
-            ("Device bytes per message and replica, pipelined", |system| {
-                cell(system, PIPELINED, DEVICE_BYTES)
-            }),
+            ("Median latency of a single producer, ms", SINGLE, P50),
+            (
+                "Device bytes per message and replica, pipelined",
+                PIPELINED,
+                DEVICE_BYTES,
+            ),
         ],
     );
     text += &format!("![The rates and CPU times of the table as bars]({CHART})\n\n");
@@ -108,24 +122,17 @@ pub(super) fn results(systems: &[System], method: &str) -> String {
         "Orders of 400 bytes in JSON. At the fixed rates, the official Java clients send them at random times to one consumer.\n\
          Median / p99 end-to-end latency in ms, or pipelined messages per second, with CPU time in µs in parentheses:",
         ORDERS,
-        speed_cell,
+        |row, workload| row.speed_cell(workload),
         &[],
     );
     text += &table(
         systems,
         "Log bytes per order and replica in the same runs, including consumer offsets:",
         ORDERS,
-        |system, workload| cell(system, workload, LOG_BYTES),
+        |row, workload| row.cell(workload, LOG_BYTES),
         &[],
     );
-    let losses: Vec<String> = systems[1..]
-        .iter()
-        .filter_map(|peer| losses(&systems[0], peer))
-        .collect();
-    match losses.is_empty() {
-        true => text += "No other system is ahead in any of these measures.\n",
-        false => text += &format!("Flotilla is behind:\n\n{}", losses.concat()),
-    }
+    text += "A value is bold if that system's worst run was better than Flotilla's best.\n";
     for system in systems {
         let errors: u64 = system.runs.iter().flatten().map(|run| run.errors).sum();
         if errors > 0 {
@@ -133,20 +140,6 @@ pub(super) fn results(systems: &[System], method: &str) -> String {
         }
     }
     text
-}
-
-/// Returns a list item with the measures in which `peer` is better, if there are any.
-fn losses(own: &System, peer: &System) -> Option<String> {
-    let mut lost = Vec::new();
-    for (index, workload) in WORKLOADS.iter().enumerate() {
-        for &(name, measure) in measures(index) {
-            let values = peer.median(index, measure).zip(own.median(index, measure));
-            if values.is_some_and(|(theirs, ours)| if name == RATE.0 { theirs > ours } else { theirs < ours }) {
-                lost.push(format!("{name} ({})", workload.name.to_lowercase()));
-            }
-        }
-    }
-    (!lost.is_empty()).then(|| format!("* {}: {}.\n", peer.name, lost.join(", ")))
 }
 
 /// Replaces the measured part of the page that has this name.
@@ -181,13 +174,17 @@ mod tests {
     }
 
     #[test]
-    fn results_list_the_metrics_where_a_peer_wins() {
+    fn a_value_is_bold_only_if_the_peer_wins_in_every_run() {
+        let [mut own, peer] = sample_systems();
+        let cell = |own: &System| Row { system: &peer, own }.speed_cell(PIPELINED);
+        assert_eq!(cell(&own), "**24,700** (**4.00**)");
+        let mut fast = own.runs[PIPELINED][0];
+        fast.messages_per_second *= 3.0;
+        own.runs[PIPELINED].push(fast);
+        assert_eq!(cell(&own), "24,700 (**4.00**)");
         let text = results(&sample_systems(), "Method.");
         assert!(text.contains("| Flotilla | quorum fsync | 12,300 (8.00) |"), "{text}");
-        assert!(
-            text.ends_with("* Peer, `a=b`: rate (pipelined), CPU time (pipelined).\n"),
-            "{text}"
-        );
+        assert_eq!(text.matches("**").count(), 4, "{text}");
     }
 
     #[test]
@@ -201,9 +198,8 @@ mod tests {
             (text.matches("| Flotilla |").count(), text.matches("| Peer").count()),
             (3, 2)
         );
-        assert!(text.contains("| page cache | 2.00 / 1.50 (16.0) |"), "{text}");
-        assert!(text.contains("| page cache | 299 | 600 |"), "{text}");
-        assert!(text.ends_with(": p99 latency (200/s), log bytes (200/s).\n"), "{text}");
+        assert!(text.contains("| page cache | 2.00 / **1.50** (16.0) |"), "{text}");
+        assert!(text.contains("| page cache | **299** | 600 |"), "{text}");
     }
 
     #[test]
