@@ -273,8 +273,8 @@ impl Http {
     }
 
     /// Logs a digest point and returns the digests that the replicas computed at it. If the request times out before they have
-    /// finished, waits for up to `patience`, because another request would make them start over.
-    pub fn digests(&self, group: &str, patience: Duration) -> Result<Vec<Digest>> {
+    /// finished, waits for up to `timeout`, because another request would make them start over.
+    pub fn digests(&self, group: &str, timeout: Duration) -> Result<Vec<Digest>> {
         let path = format!("/v1/groups/{group}/digest");
         let (status, mut body) = self.post(&path, &json!({}))?;
         let unfinished = body["detail"].as_str().and_then(|detail| {
@@ -284,7 +284,7 @@ impl Http {
         match unfinished {
             None => ensure!(status == 200, "POST {path}: {status} {body}"),
             Some(index) => {
-                body = wait::at_most(&format!("the digests of {group} at {index}"), patience, || {
+                body = wait::at_most(&format!("the digests of {group} at {index}"), timeout, || {
                     let shown = self.get_ok(&format!("/v1/groups/{group}"))?;
                     let mut members = shown["members"].as_array().into_iter().flatten();
                     let is_done = members.all(|member| member["digest"]["index"] == index);

@@ -392,7 +392,7 @@ fn a_digest_that_outlasts_its_request_appears_in_the_raft_group() -> anyhow::Res
     let digests = std::thread::scope(|scope| {
         let http = cluster.http(leader);
         let request = scope.spawn(move || http.digests("g1", Duration::from_secs(120)));
-        // Longer than the request's timeout.
+        // Longer than the node's 10 s timeout for the request. Nothing outside `digests` shows when that has passed.
         std::thread::sleep(Duration::from_secs(12));
         cluster.resume(slow)?;
         request.join().expect("no panic")
