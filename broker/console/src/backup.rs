@@ -8,7 +8,7 @@ use flotilla_api::http::{
 use flotilla_cluster_view::Broker;
 use flotilla_http::response::ReadResult;
 use flotilla_http::{backups, recovery, restore, storage};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::actions::{self, FinishRestore, TakeBackup};
 use super::humanize::{count, size, timestamp};
@@ -55,7 +55,7 @@ pub async fn show(broker: Arc<Broker>, (): ()) -> PageResult {
     }))
 }
 
-fn storage_state(storage: &Storage) -> Markup {
+fn storage_state(storage: &Storage) -> Html {
     html! {
         @match &storage.error {
             None => { p.health.well { "The bucket is reachable." } }
@@ -71,7 +71,7 @@ fn storage_state(storage: &Storage) -> Markup {
     }
 }
 
-fn point_table(points: &Items<Backup>) -> Markup {
+fn point_table(points: &Items<Backup>) -> Html {
     html! {
         h2 { "Restore points" }
         p { (actions::link::<TakeBackup>("Take a restore point", &[])) }
@@ -93,7 +93,7 @@ fn point_table(points: &Items<Backup>) -> Markup {
     }
 }
 
-fn restore_state(restore: &Restore) -> Markup {
+fn restore_state(restore: &Restore) -> Html {
     let source = html! { "restore point " (text(&restore.point)) " of cluster " (text(&restore.cluster_id)) };
     html! {
         @match restore.state {
@@ -110,7 +110,7 @@ fn restore_state(restore: &Restore) -> Markup {
     }
 }
 
-fn recovery_state(recovery: &Recovery) -> Markup {
+fn recovery_state(recovery: &Recovery) -> Html {
     html! {
         h2 { "Recovery from a lost quorum" }
         p { "If most replicas of a Raft group are lost, " code { "flotilla cluster recover" } " shows what the rest can save." }

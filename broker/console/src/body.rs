@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -57,7 +57,7 @@ fn truncate(body: &[u8], max: usize) -> Cow<'_, str> {
 }
 
 /// Renders the start of a body on one line.
-pub fn preview(body: &[u8], max: usize) -> Markup {
+pub fn preview(body: &[u8], max: usize) -> Html {
     match View::detect(&body[..body.len().min(SHOWN_BYTES_MAX)]) {
         View::Hex if std::str::from_utf8(body).is_err() => html! { "bytes" },
         _ => {
@@ -69,7 +69,7 @@ pub fn preview(body: &[u8], max: usize) -> Markup {
 }
 
 /// Renders a body, with a note if it is truncated.
-pub fn render(body: &[u8], view: View) -> Markup {
+pub fn render(body: &[u8], view: View) -> Html {
     let shown = match view {
         View::Text => truncate(body, SHOWN_BYTES_MAX).into_owned(),
         View::Json if is_json(body) => indented(&truncate(body, SHOWN_BYTES_MAX)),

@@ -4,7 +4,7 @@
 //! without colour: series differ by dash pattern, and the legend lists each name with its last and peak values.
 
 use flotilla_cluster_view::history::MINUTE_MS;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::humanize::{count, size};
 use super::text::{plain, text};
@@ -70,7 +70,7 @@ impl Unit {
 
 impl Chart {
     /// Renders the chart with its axes and legend.
-    pub fn draw(&self) -> Markup {
+    pub fn draw(&self) -> Html {
         let known = self.lines.iter().flat_map(|line| &line.values).flatten();
         let top = self.unit.axis_max(known.copied().max().unwrap_or_default());
         let buckets = self
@@ -128,7 +128,7 @@ impl Chart {
         (!known.is_empty()).then(|| known.join(", "))
     }
 
-    fn legend_entry(&self, line: &Series, number: usize) -> Markup {
+    fn legend_entry(&self, line: &Series, number: usize) -> Html {
         let known = || {
             line.values
                 .iter()

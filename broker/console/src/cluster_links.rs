@@ -7,7 +7,7 @@ use flotilla_cluster_view::Broker;
 use flotilla_http::input::QueryParams;
 use flotilla_http::links as api;
 use flotilla_http::response::ReadResult;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::humanize::{count, duration};
 use super::layout::{Page, PageResult};
@@ -29,7 +29,7 @@ pub async fn show(broker: Arc<Broker>, QueryParams(query): QueryParams<ListQuery
     Ok(ReadResult::fresh(Page::live(links::LINKS, "Links", body)))
 }
 
-fn section(link: &Link, query: &ListQuery) -> Markup {
+fn section(link: &Link, query: &ListQuery) -> Html {
     let (topics, topic_count) = query.rows(&link.topics, |topic| topic.topic.as_str());
     let (groups, group_count) = query.rows(&link.consumer_groups, |group| group.group.as_str());
     let source = link.source.join(", ");
@@ -105,7 +105,7 @@ fn state(state: LinkTopicState) -> &'static str {
     }
 }
 
-fn step(link: &Link, topic: &LinkTopic) -> Markup {
+fn step(link: &Link, topic: &LinkTopic) -> Html {
     let (advice, command) = next_step(link, topic);
     html! {
         (text(advice))

@@ -7,7 +7,7 @@ use flotilla_api::http::{ConsumerGroup, ConsumerGroupPath, ConsumerQueue};
 use flotilla_cluster_view::Broker;
 use flotilla_http::consumer_groups;
 use flotilla_http::input::{PathParams, QueryParams};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::actions::{self, DeleteOffsets, LimitDelivery, ResetOffsets};
 use super::history_charts::TimeRange;
@@ -54,7 +54,7 @@ fn oldest_ms(queues: &[ConsumerQueue]) -> i64 {
 }
 
 /// Renders a table of consumer groups with their lag.
-pub fn table(groups: &[ConsumerGroup]) -> Markup {
+pub fn table(groups: &[ConsumerGroup]) -> Html {
     let columns = ["Consumer group", "#Members", "#Lag", "Lag time"];
     let rows = html! {
         @for group in groups {
@@ -156,7 +156,7 @@ pub async fn one(
     }))
 }
 
-fn queue_row(queue: &ConsumerQueue, most: i64) -> Markup {
+fn queue_row(queue: &ConsumerQueue, most: i64) -> Html {
     html! {
         tr {
             th scope="row" { (links::topic(&queue.topic)) }
@@ -171,7 +171,7 @@ fn queue_row(queue: &ConsumerQueue, most: i64) -> Markup {
 }
 
 /// Renders a value as a bar relative to the maximum. It is decorative: the number is in the adjacent cell.
-fn bar(part: i64, most: i64) -> Markup {
+fn bar(part: i64, most: i64) -> Html {
     let width = part.saturating_mul(100).checked_div(most).unwrap_or_default();
     html! {
         svg.bar width="100" height="8" aria-hidden="true" {
@@ -181,7 +181,7 @@ fn bar(part: i64, most: i64) -> Markup {
     }
 }
 
-fn subscriptions(group: &ConsumerGroup) -> Markup {
+fn subscriptions(group: &ConsumerGroup) -> Html {
     let rows = html! {
         @for wanted in group.subscriptions.iter().take(ROWS_MAX) {
             tr {
@@ -200,7 +200,7 @@ fn subscriptions(group: &ConsumerGroup) -> Markup {
     }
 }
 
-fn members(group: &ConsumerGroup) -> Markup {
+fn members(group: &ConsumerGroup) -> Html {
     let rows = html! {
         @for member in group.members.iter().take(MEMBERS_MAX) {
             tr {

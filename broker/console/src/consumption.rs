@@ -12,7 +12,7 @@ use flotilla_http::response::ReadResult;
 use flotilla_http::{consumer_groups, messages, topics};
 use flotilla_request_handlers::consumer_stats;
 use flotilla_state::Gaps;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::humanize::counted;
 use super::links;
@@ -151,7 +151,7 @@ fn state(
 }
 
 /// Renders the status of a message in each consumer group.
-pub fn render((readers, all): &(Vec<GroupConsumption>, usize)) -> Markup {
+pub fn render((readers, all): &(Vec<GroupConsumption>, usize)) -> Html {
     let rows = html! {
         @for reader in readers {
             tr {
@@ -169,7 +169,7 @@ pub fn render((readers, all): &(Vec<GroupConsumption>, usize)) -> Markup {
     }
 }
 
-fn render_state(state: &ConsumptionState) -> Markup {
+fn render_state(state: &ConsumptionState) -> Html {
     let (kind, state) = match state {
         ConsumptionState::Consumed => ("well", "consumed".to_owned()),
         ConsumptionState::FilteredOut => ("open", "filtered out".to_owned()),
@@ -187,7 +187,7 @@ fn render_state(state: &ConsumptionState) -> Markup {
     html! { span.state.(kind) { (text(&state)) } }
 }
 
-fn retries(reader: &GroupConsumption) -> Markup {
+fn retries(reader: &GroupConsumption) -> Html {
     html! {
         @if let Some((times, newest)) = &reader.retries {
             a href=(links::message_address(newest)) { (counted(*times as u64, "time")) }

@@ -6,7 +6,7 @@ use flotilla_api::http::{Member, RaftGroup, RaftGroupPath, Role};
 use flotilla_cluster_view::Broker;
 use flotilla_http::input::{PathParams, QueryParams};
 use flotilla_http::raft_groups;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::actions::{self, Drain, ReopenGroup, TransferLeadership};
 use super::humanize::{count, message_rate, size, timestamp};
@@ -40,7 +40,7 @@ pub async fn list(broker: Arc<Broker>, QueryParams(query): QueryParams<ListQuery
     }))
 }
 
-fn row(group: &RaftGroup) -> Markup {
+fn row(group: &RaftGroup) -> Html {
     let healthy = group
         .members
         .iter()
@@ -98,7 +98,7 @@ pub async fn one(broker: Arc<Broker>, PathParams(RaftGroupPath { group }): PathP
     }))
 }
 
-fn member_row(group: &str, member: &Member) -> Markup {
+fn member_row(group: &str, member: &Member) -> Html {
     let index = |index: Option<u64>| index.map_or("–".to_owned(), count);
     html! {
         tr {

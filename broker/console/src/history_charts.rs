@@ -8,7 +8,7 @@ use flotilla_cluster_view::Broker;
 use flotilla_cluster_view::history::{HistoryScope, MINUTE_MS};
 use flotilla_config::Console;
 use flotilla_http::history::{self, Resolution, Window};
-use maud::{Markup, html};
+use maud::{Html, html};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -59,7 +59,7 @@ impl TimeRange {
     }
 
     /// Renders links to the other time ranges, and to the external metrics system if one is configured.
-    fn choice(self, address: &str, console: &Console) -> Markup {
+    fn choice(self, address: &str, console: &Console) -> Html {
         html! {
             nav.views aria-label="Time range" {
                 a href=(address) aria-current=[self.hours.is_none().then_some("true")] { "Last 5 minutes" }
@@ -122,7 +122,7 @@ impl<'a> ChartData<'a> {
         })
     }
 
-    fn chart(&self, title: &'static str, unit: Unit, lines: Vec<Series>) -> Markup {
+    fn chart(&self, title: &'static str, unit: Unit, lines: Vec<Series>) -> Html {
         let chart = Chart {
             title,
             unit,
@@ -134,7 +134,7 @@ impl<'a> ChartData<'a> {
     }
 
     /// Renders the chart of messages in and out.
-    fn messages(&self) -> Markup {
+    fn messages(&self) -> Html {
         let incoming = self.rates(|minute| minute.messages_in);
         let outgoing = self.rates(|minute| minute.messages_out);
         let titles = ["Messages per minute", "Messages per second"];
@@ -142,7 +142,7 @@ impl<'a> ChartData<'a> {
     }
 
     /// Renders the chart of bytes in and out.
-    fn bytes(&self) -> Markup {
+    fn bytes(&self) -> Html {
         let incoming = self.rates(|minute| minute.bytes_in);
         let outgoing = self.rates(|minute| minute.bytes_out);
         let titles = ["Bytes per minute", "Bytes per second"];
@@ -154,7 +154,7 @@ impl<'a> ChartData<'a> {
         [by_minute, by_second]: [&'static str; 2],
         unit: Unit,
         mut flows: [Vec<Option<u64>>; 2],
-    ) -> Markup {
+    ) -> Html {
         let most = flows.iter().flatten().flatten().max();
         let is_per_second = most.is_some_and(|most| *most >= PER_SECOND_THRESHOLD);
         if is_per_second {
@@ -195,7 +195,7 @@ impl<'a> ChartData<'a> {
     }
 
     /// Renders the charts of the page at `address`, with notes about missing data.
-    fn render(&self, address: &str, charts: &Markup) -> Markup {
+    fn render(&self, address: &str, charts: &Html) -> Html {
         let nodes = |minute: Option<&HistoryMinute>| minute.map(|minute| minute.nodes);
         let minutes = &self.history.minutes;
         html! {
@@ -227,28 +227,28 @@ fn lag_of(minute: &HistoryMinute, topic: &str, queue: u32) -> Option<u64> {
 }
 
 /// Renders the throughput charts of the cluster.
-pub async fn cluster(broker: &Broker, range: TimeRange) -> Markup {
+pub async fn cluster(broker: &Broker, range: TimeRange) -> Html {
     let data = ChartData::of_cluster(broker, HistoryScope::Node, range).await;
     let charts = html! { (data.messages()) (data.bytes()) };
     data.render("/", &charts)
 }
 
 /// Renders the throughput charts of a topic.
-pub async fn topic(broker: &Broker, name: &str, range: TimeRange) -> Markup {
+pub async fn topic(broker: &Broker, name: &str, range: TimeRange) -> Html {
     let data = ChartData::of_cluster(broker, HistoryScope::Topic(name), range).await;
     let charts = html! { (data.messages()) (data.bytes()) };
     data.render(&page_url("topics", name), &charts)
 }
 
 /// Renders the lag chart of a consumer group.
-pub async fn consumer_group(broker: &Broker, name: &str, range: TimeRange) -> Markup {
+pub async fn consumer_group(broker: &Broker, name: &str, range: TimeRange) -> Html {
     let data = ChartData::of_cluster(broker, HistoryScope::ConsumerGroup(name), range).await;
     let chart = data.chart("Consumer lag", Unit::Count, data.lags());
     data.render(&page_url("consumers", name), &chart)
 }
 
 /// Renders the throughput and disk usage charts of a node.
-pub async fn node(broker: &Broker, name: &str, range: TimeRange) -> Markup {
+pub async fn node(broker: &Broker, name: &str, range: TimeRange) -> Html {
     let now_ms = broker.clock.now_ms();
     let window = range.window(HistoryScope::Node, now_ms);
     let history = history::of_nodes(broker, vec![name.to_owned()], HistoryScope::Node, window).await;

@@ -1,7 +1,7 @@
 //! Formats numbers, sizes and times for display.
 
 use flotilla_api::http::Rate;
-use maud::{Markup, html};
+use maud::{Html, html};
 use time::{Date, OffsetDateTime, Time};
 
 const SIZES: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
@@ -72,7 +72,7 @@ pub fn duration(ms: u64) -> String {
 }
 
 /// Renders Unix milliseconds as a UTC timestamp.
-pub fn timestamp(ms: i64) -> Markup {
+pub fn timestamp(ms: i64) -> Html {
     let Ok(at) = OffsetDateTime::from_unix_timestamp_nanos(i128::from(ms) * 1_000_000) else {
         return html! { (ms) " ms" };
     };

@@ -2,7 +2,7 @@
 
 use flotilla_api::http::{Decision, DeliveryLimits, Role, Rule, TopicType};
 use flotilla_config::parse_duration;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::humanize::{counted, duration};
 use super::text::text;
@@ -24,7 +24,7 @@ fn action_label(action: &str) -> &str {
 }
 
 /// Renders a rule as a phrase.
-pub fn describe_rule(rule: &Rule) -> Markup {
+pub fn describe_rule(rule: &Rule) -> Html {
     html! {
         (match rule.decision { Decision::Allow => "may", Decision::Deny => "may not" }) " "
         @if rule.actions.iter().any(|action| action == "All") { "do everything" }
@@ -72,7 +72,7 @@ pub fn delivery_limit(limits: DeliveryLimits) -> String {
 }
 
 /// Renders the node that leads a Raft group.
-pub fn leader(leader: Option<&str>) -> Markup {
+pub fn leader(leader: Option<&str>) -> Html {
     html! { @match leader { Some(node) => (text(node)), None => span.state.broken { "none" } } }
 }
 

@@ -8,7 +8,7 @@ use flotilla_api::http::Outcome;
 use flotilla_cluster_view::Broker;
 use flotilla_http::problem::Problem;
 use flotilla_http::response::ReadResult;
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 
 use super::assets;
 use super::links;
@@ -41,7 +41,7 @@ pub struct Page {
     /// URL path of the navigation section that the page belongs to.
     pub area: &'static str,
     /// The content below the title.
-    pub body: Markup,
+    pub body: Html,
     /// The page shows current state and refreshes automatically while it is visible.
     pub is_live: bool,
     /// The HTTP status of the response.
@@ -50,7 +50,7 @@ pub struct Page {
 
 impl Page {
     /// Creates a page that refreshes automatically.
-    pub fn live(area: &'static str, title: impl Into<String>, body: Markup) -> Self {
+    pub fn live(area: &'static str, title: impl Into<String>, body: Html) -> Self {
         Self {
             title: title.into(),
             area,
@@ -61,7 +61,7 @@ impl Page {
     }
 
     /// Creates a page that changes only when it is reloaded.
-    pub fn fixed(area: &'static str, title: impl Into<String>, body: Markup) -> Self {
+    pub fn fixed(area: &'static str, title: impl Into<String>, body: Html) -> Self {
         Self {
             is_live: false,
             ..Self::live(area, title, body)
@@ -105,7 +105,7 @@ fn problem_page(problem: &Problem) -> Page {
 }
 
 /// Renders the API's error message and, for a write, its outcome.
-pub fn problem_body(problem: &Problem) -> Markup {
+pub fn problem_body(problem: &Problem) -> Html {
     html! {
         p.problem role="alert" {
             (text(problem.document.detail.as_deref().unwrap_or(&problem.document.title)))
@@ -118,7 +118,7 @@ pub fn problem_body(problem: &Problem) -> Markup {
     }
 }
 
-fn render_layout(broker: Option<&Arc<Broker>>, page: &Page, stale: bool) -> Markup {
+fn render_layout(broker: Option<&Arc<Broker>>, page: &Page, stale: bool) -> Html {
     let has_users = broker.is_some_and(|broker| broker.access.is_enabled());
     html! {
         (DOCTYPE)

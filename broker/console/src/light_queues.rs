@@ -6,7 +6,7 @@ use flotilla_api::http::{LightQueue, LightQueueDetails, LightQueueQuery, TopicPa
 use flotilla_cluster_view::Broker;
 use flotilla_http::input::{PathParams, QueryParams};
 use flotilla_http::light_queues;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::humanize::count;
 use super::layout::{Page, PageResult};
@@ -49,7 +49,7 @@ pub async fn list(
     }))
 }
 
-fn row(address: &str, one: &LightQueue) -> Markup {
+fn row(address: &str, one: &LightQueue) -> Html {
     html! {
         tr {
             th scope="row" { a href=(format!("{address}?prefix={}", encoded(&one.name))) { (text(&one.name)) } }
@@ -60,7 +60,7 @@ fn row(address: &str, one: &LightQueue) -> Markup {
     }
 }
 
-fn details(one: &LightQueueDetails) -> Markup {
+fn details(one: &LightQueueDetails) -> Html {
     let rows = html! {
         @for consumer in &one.consumer_groups {
             tr {

@@ -1,6 +1,6 @@
 //! Builds page URLs and links, so that page modules do not depend on each other.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::text::text;
 use super::{encoded, page_url};
@@ -17,27 +17,27 @@ pub const LINKS: &str = "/console/links";
 pub const USERS: &str = "/console/users";
 pub const SETTINGS: &str = "/console/settings";
 
-pub fn consumer_group(name: &str) -> Markup {
+pub fn consumer_group(name: &str) -> Html {
     html! { a href=(page_url("consumers", name)) { (text(name)) } }
 }
 
-pub fn raft_group(name: &str) -> Markup {
+pub fn raft_group(name: &str) -> Html {
     html! { a href=(page_url("groups", name)) { (text(name)) } }
 }
 
-pub fn node(name: &str) -> Markup {
+pub fn node(name: &str) -> Html {
     html! { a href=(page_url("nodes", name)) { (text(name)) } }
 }
 
-pub fn topic(name: &str) -> Markup {
+pub fn topic(name: &str) -> Html {
     html! { a href=(page_url("topics", name)) { (text(name)) } }
 }
 
-pub fn user(name: &str) -> Markup {
+pub fn user(name: &str) -> Html {
     html! { a href=(page_url("users", name)) { (text(name)) } }
 }
 
-pub fn dead_letters(consumer_group: &str) -> Markup {
+pub fn dead_letters(consumer_group: &str) -> Html {
     html! { a.action href=(dead_letters_address(consumer_group)) { "Dead letters" } }
 }
 
@@ -45,7 +45,7 @@ pub fn dead_letters_address(consumer_group: &str) -> String {
     format!("{}/dead-letters", page_url("consumers", consumer_group))
 }
 
-pub fn waiting(topic: &str) -> Markup {
+pub fn waiting(topic: &str) -> Html {
     html! { a.action href=(waiting_address(topic)) { "Waiting messages" } }
 }
 
@@ -53,7 +53,7 @@ pub fn waiting_address(topic: &str) -> String {
     format!("{}/waiting", page_url("topics", topic))
 }
 
-pub fn light_queues(topic: &str) -> Markup {
+pub fn light_queues(topic: &str) -> Html {
     html! { a.action href=(light_queues_address(topic)) { "Light queues" } }
 }
 

@@ -1,6 +1,6 @@
 //! Provides pagination, search by name and tables for lists of any length.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -34,7 +34,7 @@ impl ListQuery {
     }
 
     /// Renders the search form.
-    pub fn search(&self, address: &str, what: &str) -> Markup {
+    pub fn search(&self, address: &str, what: &str) -> Html {
         html! {
             form.search method="get" action=(address) role="search" {
                 label for="find" { (what) }
@@ -45,7 +45,7 @@ impl ListQuery {
     }
 
     /// Renders the current range within `all` rows, with links to the previous and next pages.
-    pub fn pager(&self, address: &str, all: usize) -> Markup {
+    pub fn pager(&self, address: &str, all: usize) -> Html {
         let at = |from: usize| format!("{address}?find={}&from={from}", encoded(&self.find));
         let end = self.from.saturating_add(ROWS_MAX).min(all);
         html! {
@@ -64,7 +64,7 @@ impl ListQuery {
 
 /// Renders a table that scrolls horizontally if it is too wide. A `#` before a column name marks a numeric column; an
 /// empty name omits the heading.
-pub fn table(what: &str, columns: &[&str], rows: &Markup) -> Markup {
+pub fn table(what: &str, columns: &[&str], rows: &Html) -> Html {
     html! {
         div.scroll role="region" aria-label=(what) tabindex="0" {
             table {

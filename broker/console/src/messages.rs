@@ -15,7 +15,7 @@ use flotilla_http::messages_by_time::{self, MergedMessages, TimeOrder};
 use flotilla_http::problem::Problem;
 use flotilla_http::response::ReadResult;
 use flotilla_http::{keys, messages, topics};
-use maud::{Markup, html};
+use maud::{Html, html};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -95,7 +95,7 @@ pub async fn show(
 }
 
 /// Renders the consumption status and the trace of a message.
-async fn delivery_details(broker: &Arc<Broker>, principal: &Principal, message: &Message) -> Markup {
+async fn delivery_details(broker: &Arc<Broker>, principal: &Principal, message: &Message) -> Html {
     // This reveals all consumer groups and their clients, which a permission on one topic does not cover.
     if principal.require(Action::Get, Resource::Cluster).is_err() {
         return html! { p.hint { "Consumption status and trace require the Get permission on the cluster." } };
@@ -208,7 +208,7 @@ pub fn newest_url(topic: &str, queue: &Queue) -> String {
     queue_url(topic, queue.queue, last_page_offset(queue))
 }
 
-fn form(search: &Search) -> Markup {
+fn form(search: &Search) -> Html {
     let fields = [
         ("topic", "Topic", &search.topic, "text"),
         ("key", "Key", &search.key, "text"),
@@ -237,7 +237,7 @@ fn form(search: &Search) -> Markup {
     }
 }
 
-fn render_result(search: &Search, found: &SearchResult, delivery: &Markup) -> Markup {
+fn render_result(search: &Search, found: &SearchResult, delivery: &Html) -> Html {
     html! {
         @match found {
             SearchResult::Nothing => {},
@@ -267,7 +267,7 @@ fn render_result(search: &Search, found: &SearchResult, delivery: &Markup) -> Ma
 }
 
 /// Renders the messages with a key, what is missing, and the link to older ones.
-fn by_key(search: &Search, found: &KeyedMessages) -> Markup {
+fn by_key(search: &Search, found: &KeyedMessages) -> Html {
     let times = found.messages.first().zip(found.messages.last());
     let times = times.map(|(first, last)| (first.stored_at, last.stored_at));
     let [topic, key, queue] = [&search.topic, &search.key, &search.queue].map(|field| encoded(field.trim()));
@@ -293,12 +293,12 @@ fn by_key(search: &Search, found: &KeyedMessages) -> Markup {
     }
 }
 
-fn several(messages: &[Message]) -> Markup {
+fn several(messages: &[Message]) -> Html {
     table_of(messages.iter().map(|message| (message, html! {})).collect(), &[])
 }
 
 /// Renders a table of messages, each with cells for the extra columns in `more`.
-pub fn table_of(messages: Vec<(&Message, Markup)>, more: &[&str]) -> Markup {
+pub fn table_of(messages: Vec<(&Message, Html)>, more: &[&str]) -> Html {
     let columns = ["Stored", "#Queue", "#Offset", "Tag", "Keys", "Body", "#Bytes"];
     let rows = html! {
         @for (message, cells) in &messages {
@@ -321,7 +321,7 @@ pub fn table_of(messages: Vec<(&Message, Markup)>, more: &[&str]) -> Markup {
     }
 }
 
-fn one(search: &Search, message: &Message, delivery: &Markup) -> Markup {
+fn one(search: &Search, message: &Message, delivery: &Html) -> Html {
     let bytes = BASE64.decode(&message.body_base64).unwrap_or_default();
     let view = search.view.unwrap_or_else(|| View::detect(&bytes));
     let id = encoded(&message.message_id);

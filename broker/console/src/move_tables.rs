@@ -2,7 +2,7 @@
 
 use flotilla_api::http::{Move, MoveState, Moves, PlannedGroup};
 use flotilla_controller::coordinator_slots;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::humanize::{count, size, span};
 use super::links;
@@ -14,7 +14,7 @@ pub fn is_in_flight(one: &Move) -> bool {
 }
 
 /// Renders a table of moves.
-pub fn table_of(moves: &[Move]) -> Markup {
+pub fn table_of(moves: &[Move]) -> Html {
     let rows = html! {
         @for one in moves {
             tr {
@@ -36,14 +36,14 @@ pub fn table_of(moves: &[Move]) -> Markup {
 }
 
 /// Renders the queue that moves. Coordinator slots, which hold the members of consumer groups, move like queues.
-fn queue(one: &Move) -> Markup {
+fn queue(one: &Move) -> Html {
     html! {
         @if one.topic == coordinator_slots::TOPIC { "coordinator slot " (one.queue) }
         @else { (links::topic(&one.topic)) ", queue " (one.queue) }
     }
 }
 
-fn state(one: &Move) -> Markup {
+fn state(one: &Move) -> Html {
     let (kind, state) = match one.state {
         None => ("open", "planned"),
         Some(MoveState::Preparing) => ("open", "preparing"),
@@ -56,7 +56,7 @@ fn state(one: &Move) -> Markup {
 }
 
 /// Renders a plan: the load of each Raft group before and after, and the moves.
-pub fn plan(plan: &Moves) -> Markup {
+pub fn plan(plan: &Moves) -> Html {
     let shown = &plan.moves[..plan.moves.len().min(ROWS_MAX)];
     let rest = plan.remaining.saturating_sub(shown.len() as u64);
     html! {
@@ -74,7 +74,7 @@ pub fn plan(plan: &Moves) -> Markup {
     }
 }
 
-fn planned_group(group: &PlannedGroup) -> Markup {
+fn planned_group(group: &PlannedGroup) -> Html {
     html! {
         tr {
             th scope="row" { (links::raft_group(&group.group)) }

@@ -6,7 +6,7 @@ use flotilla_api::http::{Node, NodePath};
 use flotilla_cluster_view::Broker;
 use flotilla_http::input::{PathParams, QueryParams};
 use flotilla_http::nodes;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::actions::{self, Evacuate, RemoveNode, ReopenNode};
 use super::history_charts::{self, TimeRange};
@@ -19,7 +19,7 @@ use super::page_url;
 use super::text::text;
 
 /// Renders the status of a node.
-pub fn state(node: &Node) -> Markup {
+pub fn state(node: &Node) -> Html {
     let (kind, state) = match node {
         Node { evacuated: true, .. } => ("open", "evacuated".to_owned()),
         Node { alive: false, .. } => ("weak", "unreachable".to_owned()),

@@ -6,7 +6,7 @@ use flotilla_api::http::{Controller, Node, Role};
 use flotilla_cluster_view::Broker;
 use flotilla_http::cluster;
 use flotilla_http::input::QueryParams;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::layout::{Page, PageResult};
 use super::links;
@@ -33,7 +33,7 @@ pub async fn list(broker: Arc<Broker>, QueryParams(query): QueryParams<ListQuery
     }))
 }
 
-fn row(node: &Node) -> Markup {
+fn row(node: &Node) -> Html {
     let leads = node
         .replicas
         .iter()
@@ -54,7 +54,7 @@ fn row(node: &Node) -> Markup {
     }
 }
 
-fn controller_row(controller: &Controller) -> Markup {
+fn controller_row(controller: &Controller) -> Html {
     let (kind, state) = match controller {
         Controller { alive: false, .. } => ("weak", "unreachable"),
         Controller { leaving: true, .. } => ("weak", "being removed"),

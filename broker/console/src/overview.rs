@@ -7,7 +7,7 @@ use flotilla_cluster_view::Broker;
 use flotilla_http::input::QueryParams;
 use flotilla_http::response::ReadResult;
 use flotilla_http::{cluster, consumer_groups, topics};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::advice::{self, Advice, Severity};
 use super::history_charts::{self, TimeRange};
@@ -72,7 +72,7 @@ pub async fn show(broker: Arc<Broker>, QueryParams(reach): QueryParams<TimeRange
     })
 }
 
-fn health(sentence: &str, advice: &[Advice]) -> Markup {
+fn health(sentence: &str, advice: &[Advice]) -> Html {
     let kind = |weight| match weight {
         Severity::Critical => "broken",
         Severity::Warning => "weak",
@@ -98,7 +98,7 @@ fn health(sentence: &str, advice: &[Advice]) -> Markup {
     }
 }
 
-fn first_steps() -> Markup {
+fn first_steps() -> Html {
     html! {
         section aria-labelledby="first" {
             h2 #first { "No topics yet" }
@@ -112,7 +112,7 @@ fn first_steps() -> Markup {
 }
 
 /// Renders the consumer groups with the highest lag. `all` also counts those that are not in `groups`.
-fn backlogs(mut groups: Vec<ConsumerGroup>, all: usize) -> Markup {
+fn backlogs(mut groups: Vec<ConsumerGroup>, all: usize) -> Html {
     let compared = groups.len();
     let unknown = groups.iter().filter(|group| group.lag.is_none()).count();
     groups.retain(|group| consumers::lag(group) > 0);

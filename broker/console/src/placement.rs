@@ -1,7 +1,7 @@
 //! Renders the placement grid: the replicas of each Raft group by node.
 
 use flotilla_api::http::{Member, Node, RaftGroup, Role};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::humanize::{count, message_rate, size};
 use super::labels::role;
@@ -13,7 +13,7 @@ const NODES_MAX: usize = 9;
 const GROUPS_MAX: usize = 18;
 
 /// Renders the grid, and the number of nodes and Raft groups that do not fit in it.
-pub fn grid(all_nodes: &[Node], all_groups: &[RaftGroup]) -> Markup {
+pub fn grid(all_nodes: &[Node], all_groups: &[RaftGroup]) -> Html {
     let nodes = select(all_nodes, NODES_MAX, |node| node.alive);
     let groups = select(all_groups, GROUPS_MAX, is_healthy);
     html! {
@@ -54,7 +54,7 @@ fn is_healthy(group: &RaftGroup) -> bool {
             .all(|member| member.alive && member.closed.is_none())
 }
 
-fn omitted(number: usize, kind: &str, address: &str) -> Markup {
+fn omitted(number: usize, kind: &str, address: &str) -> Html {
     html! {
         @if number > 0 {
             p.hint { (count(number as u64)) " of the " (kind) " omitted. " a href=(address) { "All " (kind) } }
@@ -62,7 +62,7 @@ fn omitted(number: usize, kind: &str, address: &str) -> Markup {
     }
 }
 
-fn row(group: &RaftGroup, nodes: &[&Node]) -> Markup {
+fn row(group: &RaftGroup, nodes: &[&Node]) -> Html {
     html! {
         tr {
             th scope="row" {
@@ -81,7 +81,7 @@ fn row(group: &RaftGroup, nodes: &[&Node]) -> Markup {
     }
 }
 
-fn replica(member: &Member) -> Markup {
+fn replica(member: &Member) -> Html {
     let label = role(member.role);
     html! {
         div {

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use flotilla_api::http::{Queue, QueueSegment};
 use flotilla_http::topics::gaps_of;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::humanize::count;
 use super::links;
@@ -25,7 +25,7 @@ struct Part<'a> {
 }
 
 /// Renders the bar with a text alternative, and links to the Raft groups of the earlier segments.
-pub fn draw(queue: &Queue) -> Markup {
+pub fn draw(queue: &Queue) -> Html {
     let parts = layout(queue);
     let omitted = queue.segments.len() - parts.len();
     let descriptions: Vec<String> = parts.iter().map(|part| describe(queue, part.segment)).collect();

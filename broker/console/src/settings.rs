@@ -8,7 +8,7 @@ use flotilla_config::load::to_toml;
 use flotilla_http::input::QueryParams;
 use flotilla_http::response::ReadResult;
 use flotilla_http::{nodes, upgrade};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::actions::{self, FinishUpgrade};
 use super::humanize::span;
@@ -55,7 +55,7 @@ pub async fn show(broker: Arc<Broker>, QueryParams(query): QueryParams<ListQuery
 /// The name, kind, version and supported feature levels of a process.
 type ProcessVersion = (String, &'static str, Option<String>, Option<FeatureLevels>);
 
-fn upgrade_status(upgrade: &Upgrade) -> Markup {
+fn upgrade_status(upgrade: &Upgrade) -> Html {
     let late: Vec<&str> = upgrade.waits_for.iter().map(|late| late.process.as_str()).collect();
     html! {
         p.health.open {
@@ -70,7 +70,7 @@ fn upgrade_status(upgrade: &Upgrade) -> Markup {
     }
 }
 
-fn versions(processes: &[ProcessVersion]) -> Markup {
+fn versions(processes: &[ProcessVersion]) -> Html {
     let rows = html! {
         @for (name, kind, version, levels) in processes {
             tr {

@@ -3,15 +3,15 @@
 //! Markup is escaped, as everywhere in the console. Text direction is isolated, and invisible or reordering characters
 //! are replaced by their code points.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// Renders text on one line.
-pub fn text(text: &str) -> Markup {
+pub fn text(text: &str) -> Html {
     html! { bdi { (reveal_hidden(text, "")) } }
 }
 
 /// Renders multi-line text for a `pre` element.
-pub fn lines(text: &str) -> Markup {
+pub fn lines(text: &str) -> Html {
     reveal_hidden(&text.replace("\r\n", "\n"), "\n\t")
 }
 
@@ -25,7 +25,7 @@ pub fn plain(text: &str) -> String {
 }
 
 /// Renders `text` with hidden characters replaced by their code points, except those in `kept`.
-fn reveal_hidden(text: &str, kept: &str) -> Markup {
+fn reveal_hidden(text: &str, kept: &str) -> Html {
     let is_named = |character: char| is_hidden(character) && !kept.contains(character);
     html! {
         @for piece in text.split_inclusive(is_named) {

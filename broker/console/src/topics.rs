@@ -7,7 +7,7 @@ use flotilla_cluster_view::Broker;
 use flotilla_http::input::{PathParams, QueryParams};
 use flotilla_http::response::ReadResult;
 use flotilla_http::topics;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::actions::{self, CreateTopic};
 use super::history_charts::TimeRange;
@@ -32,7 +32,7 @@ pub async fn list(broker: Arc<Broker>, QueryParams(query): QueryParams<ListQuery
     Ok(ReadResult::fresh(Page::live(links::TOPICS, "Topics", body)))
 }
 
-fn retention(topic: &Topic, default_ms: Option<u64>) -> Markup {
+fn retention(topic: &Topic, default_ms: Option<u64>) -> Html {
     if let Some(compaction) = &topic.compaction {
         let shown = |time: &Option<String>| time.clone().unwrap_or_default();
         return html! { "latest per key (lag " (shown(&compaction.lag)) ", tombstones " (shown(&compaction.tombstones)) ")" };
@@ -45,7 +45,7 @@ fn retention(topic: &Topic, default_ms: Option<u64>) -> Markup {
     }
 }
 
-fn row(topic: &Topic, default_retention_ms: Option<u64>) -> Markup {
+fn row(topic: &Topic, default_retention_ms: Option<u64>) -> Html {
     html! {
         tr {
             th scope="row" { (links::topic(&topic.topic)) }
@@ -115,7 +115,7 @@ pub async fn one(
     }))
 }
 
-fn queue_row(topic: &str, queue: &Queue) -> Markup {
+fn queue_row(topic: &str, queue: &Queue) -> Html {
     let held = queue.messages;
     html! {
         tr {

@@ -12,7 +12,7 @@ use flotilla_api::{names, properties};
 use flotilla_cluster_view::Broker;
 use flotilla_http::messages;
 use flotilla_http::response::ReadResult;
-use maud::{Markup, html};
+use maud::{Html, html};
 use tokio::time::timeout;
 
 use super::humanize::{span, timestamp};
@@ -238,7 +238,7 @@ impl TraceRecord<'_> {
 }
 
 /// Renders a trace as a table.
-pub fn render(trace: &Trace) -> Markup {
+pub fn render(trace: &Trace) -> Html {
     html! {
         h2 { "Trace" }
         @match trace {
@@ -254,7 +254,7 @@ pub fn render(trace: &Trace) -> Markup {
     }
 }
 
-fn rows(steps: &[TraceEvent]) -> Markup {
+fn rows(steps: &[TraceEvent]) -> Html {
     html! {
         @for step in steps {
             tr {

@@ -7,7 +7,7 @@ use flotilla_cluster_view::Broker;
 use flotilla_http::input::{PathParams, QueryParams};
 use flotilla_http::response::ReadResult;
 use flotilla_http::users;
-use maud::{Markup, html};
+use maud::{Html, html};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -42,7 +42,7 @@ pub async fn list(broker: Arc<Broker>, QueryParams(query): QueryParams<ListQuery
     Ok(ReadResult::fresh(Page::live(links::USERS, "Users", body)))
 }
 
-fn state(user: &User) -> Markup {
+fn state(user: &User) -> Html {
     let (kind, state) = match (user.enabled, user.is_super) {
         (false, _) => ("weak", "disabled"),
         (true, true) => ("well", "super user"),
@@ -113,7 +113,7 @@ pub async fn one(
     )))
 }
 
-fn rules_table(user: &str, rules: &[Rule]) -> Markup {
+fn rules_table(user: &str, rules: &[Rule]) -> Html {
     let rows = html! {
         @for rule in rules {
             @let default = if rule.default { "yes" } else { "" };
@@ -127,7 +127,7 @@ fn rules_table(user: &str, rules: &[Rule]) -> Markup {
     table("Rules", &["Resource", "Permissions", ""], &rows)
 }
 
-fn form(user: &str, request: &PermissionQuery) -> Markup {
+fn form(user: &str, request: &PermissionQuery) -> Html {
     let kinds = [("Topic", "Topic"), ("Group", "Consumer group"), ("Cluster", "Cluster")];
     html! {
         form.fields method="get" action=(format!("{}#may", page_url("users", user))) {
@@ -140,7 +140,7 @@ fn form(user: &str, request: &PermissionQuery) -> Markup {
     }
 }
 
-fn render_decision(user: &str, response: &CheckAnswer) -> Markup {
+fn render_decision(user: &str, response: &CheckAnswer) -> Html {
     html! {
         p.health.(if response.allowed { "well" } else { "weak" }) role="status" {
             (text(user)) (if response.allowed { " is allowed: " } else { " is denied: " })

@@ -6,7 +6,7 @@ use flotilla_api::http::{TopicPath, WaitingMessage, WaitingQuery, WaitsFor};
 use flotilla_cluster_view::Broker;
 use flotilla_http::input::{PathParams, QueryParams};
 use flotilla_http::waiting;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::actions::{self, ResolveTransaction};
 use super::humanize::{count, size, timestamp};
@@ -37,7 +37,7 @@ pub async fn list(
     }))
 }
 
-fn row(message: &WaitingMessage) -> Markup {
+fn row(message: &WaitingMessage) -> Html {
     let waits_for = match message.waits_for {
         WaitsFor::Time => "delivery time",
         WaitsFor::Producer => "commit or rollback",

@@ -8,7 +8,7 @@ use flotilla_cluster_view::Broker;
 use flotilla_http::admission::Principal;
 use flotilla_http::problem::Problem;
 use flotilla_http::{backups, restore};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 
 use super::super::links;
@@ -23,7 +23,7 @@ impl FormAction for TakeBackup {
     const AREA: &'static str = links::BACKUP;
     const TITLE: &'static str = "Take a restore point";
 
-    fn fields(&self, _: &Broker) -> Markup {
+    fn fields(&self, _: &Broker) -> Html {
         html! { p { "Saves everything that has been acknowledged so far to the bucket." } }
     }
 
@@ -52,7 +52,7 @@ impl FormAction for FinishRestore {
     const AREA: &'static str = links::BACKUP;
     const TITLE: &'static str = "Finish the restore";
 
-    fn fields(&self, _: &Broker) -> Markup {
+    fn fields(&self, _: &Broker) -> Html {
         html! { p { "Resumes retention in a cluster that was restored from a backup." } }
     }
 

@@ -10,7 +10,7 @@ use flotilla_conversions::api_settings::{self, parse_local_retention, warnings};
 use flotilla_http::admission::Principal;
 use flotilla_http::problem::Problem;
 use flotilla_http::topics;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 
 use super::super::humanize::{count, size};
@@ -40,7 +40,7 @@ pub struct ChangeTopic {
 
 impl ChangeTopic {
     /// Renders a link to the form, prefilled with the current settings.
-    pub fn link(topic: &Topic) -> Markup {
+    pub fn link(topic: &Topic) -> Html {
         let kind = KINDS.iter().find(|(_, kind)| *kind == topic.kind);
         let filled = [
             ("topic", topic.topic.clone()),
@@ -139,7 +139,7 @@ impl FormAction for ChangeTopic {
     const AREA: &'static str = links::TOPICS;
     const TITLE: &'static str = "Edit a topic";
 
-    fn fields(&self, broker: &Broker) -> Markup {
+    fn fields(&self, broker: &Broker) -> Html {
         html! {
             (field("topic", "Name", &self.topic, ""))
             (field("queues", "Queues", &self.queues, "Can only be increased."))

@@ -11,7 +11,7 @@ use flotilla_config::parse_duration;
 use flotilla_http::admission::Principal;
 use flotilla_http::problem::Problem;
 use flotilla_http::topics;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 
 use super::super::humanize::counted;
@@ -44,13 +44,13 @@ pub fn parse_kind(name: &str) -> TopicType {
 }
 
 /// Renders the field that selects a topic type.
-pub fn kind_field(chosen: &str, kinds: &[(&str, TopicType)]) -> Markup {
+pub fn kind_field(chosen: &str, kinds: &[(&str, TopicType)]) -> Html {
     let kinds: Vec<_> = kinds.iter().map(|(name, kind)| (*name, topic_kind(*kind))).collect();
     choice("kind", "Type", chosen, &kinds)
 }
 
 /// Renders the field for the retention time.
-pub fn retention_field(value: &str, broker: &Broker) -> Markup {
+pub fn retention_field(value: &str, broker: &Broker) -> Html {
     let default = retention_time(None, broker.default_retention_ms());
     let hint = format!("For example 72h. Leave empty for {default}.");
     field("retention", "Retention time", value, &hint)
@@ -108,7 +108,7 @@ impl FormAction for CreateTopic {
     const AREA: &'static str = links::TOPICS;
     const TITLE: &'static str = "Create a topic";
 
-    fn fields(&self, broker: &Broker) -> Markup {
+    fn fields(&self, broker: &Broker) -> Html {
         let queues_hint = format!(
             "Limits how many consumers can share the topic. Can only be increased. Leave empty for {} (default).",
             broker.directory.policy().default_queues

@@ -8,7 +8,7 @@ use flotilla_cluster_view::Broker;
 use flotilla_http::admission::Principal;
 use flotilla_http::group_changes;
 use flotilla_http::problem::Problem;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 
 use super::super::text::text;
@@ -27,7 +27,7 @@ impl FormAction for DeleteOffsets {
     const AREA: &'static str = links::CONSUMERS;
     const TITLE: &'static str = "Delete offsets";
 
-    fn fields(&self, _: &Broker) -> Markup {
+    fn fields(&self, _: &Broker) -> Html {
         html! {
             (field("group", "Consumer group", &self.group, ""))
             (field("topic", "Topic", &self.topic, "A topic that no member subscribes to."))

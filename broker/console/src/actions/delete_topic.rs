@@ -9,7 +9,7 @@ use flotilla_cluster_view::Broker;
 use flotilla_http::admission::Principal;
 use flotilla_http::problem::Problem;
 use flotilla_http::{consumer_groups, topics};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 
 use super::super::humanize::{count, counted};
@@ -30,11 +30,11 @@ impl FormAction for DeleteTopic {
     const TITLE: &'static str = "Delete a topic";
     const CONFIRMATION_FIELD: &'static str = "typed";
 
-    fn fields(&self, _: &Broker) -> Markup {
+    fn fields(&self, _: &Broker) -> Html {
         field("topic", "Topic", &self.topic, "All its messages are deleted with it.")
     }
 
-    fn confirmation_field(&self) -> Markup {
+    fn confirmation_field(&self) -> Html {
         field(
             Self::CONFIRMATION_FIELD,
             "Type the topic name to confirm",

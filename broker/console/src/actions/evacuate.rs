@@ -10,7 +10,7 @@ use flotilla_http::admission::Principal;
 use flotilla_http::nodes;
 use flotilla_http::problem::Problem;
 use flotilla_http::raft_groups;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 
 use super::super::humanize::{counted, size};
@@ -36,7 +36,7 @@ impl FormAction for Evacuate {
     const AREA: &'static str = links::NODES;
     const TITLE: &'static str = "Evacuate a node";
 
-    fn fields(&self, _: &Broker) -> Markup {
+    fn fields(&self, _: &Broker) -> Html {
         field(
             "node",
             "Node",
@@ -100,7 +100,7 @@ impl FormAction for ReopenNode {
     const AREA: &'static str = links::NODES;
     const TITLE: &'static str = "Reopen a node";
 
-    fn fields(&self, _: &Broker) -> Markup {
+    fn fields(&self, _: &Broker) -> Html {
         field("node", "Node", &self.node, "A node that is evacuating or evacuated.")
     }
 
@@ -138,7 +138,7 @@ impl FormAction for RemoveNode {
     const AREA: &'static str = links::NODES;
     const TITLE: &'static str = "Remove a node";
 
-    fn fields(&self, _: &Broker) -> Markup {
+    fn fields(&self, _: &Broker) -> Html {
         field(
             "node",
             "Node",

@@ -8,7 +8,7 @@ use flotilla_cluster_view::Broker;
 use flotilla_http::admission::Principal;
 use flotilla_http::problem::Problem;
 use flotilla_http::{cluster, upgrade};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 
 use super::super::links;
@@ -23,7 +23,7 @@ impl FormAction for FinishUpgrade {
     const AREA: &'static str = links::SETTINGS;
     const TITLE: &'static str = "Finish the upgrade";
 
-    fn fields(&self, _: &Broker) -> Markup {
+    fn fields(&self, _: &Broker) -> Html {
         html! { p { "Raises the cluster to the highest feature level that all its processes support." } }
     }
 

@@ -9,7 +9,7 @@ use flotilla_cluster_view::Broker;
 use flotilla_http::admission::Principal;
 use flotilla_http::problem::Problem;
 use futures_util::future::BoxFuture;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::de::DeserializeOwned;
 
 /// Form values by field name.
@@ -27,10 +27,10 @@ pub trait FormAction: Default + DeserializeOwned + Send + Sync + 'static {
     const CONFIRMATION_FIELD: &'static str = "";
 
     /// Renders the fields with their current values.
-    fn fields(&self, broker: &Broker) -> Markup;
+    fn fields(&self, broker: &Broker) -> Html;
 
     /// Renders the field [`Self::CONFIRMATION_FIELD`].
-    fn confirmation_field(&self) -> Markup {
+    fn confirmation_field(&self) -> Html {
         html! {}
     }
 
@@ -60,14 +60,14 @@ pub trait FormAction: Default + DeserializeOwned + Send + Sync + 'static {
 /// The effect that an action will have.
 pub struct Preview {
     /// A summary of one or two sentences.
-    pub summary: Markup,
+    pub summary: Html,
     /// Details, shown below the buttons.
-    pub details: Markup,
+    pub details: Html,
 }
 
 impl Preview {
     /// Creates a preview without details.
-    pub fn new(summary: Markup) -> Self {
+    pub fn new(summary: Html) -> Self {
         Self {
             summary,
             details: html! {},
@@ -77,8 +77,8 @@ impl Preview {
 
 /// A [`FormAction`] without its type, so that the handling of a submission is compiled once and not for every form.
 pub trait AnyAction: Send + Sync {
-    fn fields(&self, broker: &Broker) -> Markup;
-    fn confirmation_field(&self) -> Markup;
+    fn fields(&self, broker: &Broker) -> Html;
+    fn confirmation_field(&self) -> Html;
     fn authorize(&self, may: &mut PermissionCheck<'_>) -> Result<(), AccessDenied>;
     fn preview<'a>(&'a self, broker: &'a Arc<Broker>, principal: &'a Principal) -> Pending<'a, Preview>;
     fn precondition<'a>(&'a self, broker: &'a Arc<Broker>) -> Pending<'a, String>;
@@ -88,11 +88,11 @@ pub trait AnyAction: Send + Sync {
 pub type Pending<'a, T> = BoxFuture<'a, Result<T, Problem>>;
 
 impl<A: FormAction> AnyAction for A {
-    fn fields(&self, broker: &Broker) -> Markup {
+    fn fields(&self, broker: &Broker) -> Html {
         FormAction::fields(self, broker)
     }
 
-    fn confirmation_field(&self) -> Markup {
+    fn confirmation_field(&self) -> Html {
         FormAction::confirmation_field(self)
     }
 

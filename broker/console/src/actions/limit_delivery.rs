@@ -9,7 +9,7 @@ use flotilla_cluster_view::Broker;
 use flotilla_http::admission::Principal;
 use flotilla_http::problem::Problem;
 use flotilla_http::{consumer_groups, group_changes};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 
 use super::super::labels::delivery_limit;
@@ -27,7 +27,7 @@ pub struct LimitDelivery {
 
 impl LimitDelivery {
     /// Renders a link to the form, prefilled with the current limits.
-    pub fn link(group: &ConsumerGroup) -> Markup {
+    pub fn link(group: &ConsumerGroup) -> Html {
         let limits = group.settings.limits.unwrap_or_default();
         let (messages, bytes) = (limit_text(limits.messages), limit_text(limits.bytes));
         let filled = [
@@ -51,7 +51,7 @@ impl FormAction for LimitDelivery {
     const AREA: &'static str = links::CONSUMERS;
     const TITLE: &'static str = "Edit the delivery limit";
 
-    fn fields(&self, _: &Broker) -> Markup {
+    fn fields(&self, _: &Broker) -> Html {
         let hint = "Total for all members and topics. Leave empty for no limit.";
         html! {
             (field("group", "Consumer group", &self.group, ""))

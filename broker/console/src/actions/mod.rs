@@ -48,7 +48,7 @@ use flotilla_http::{BrokerCell, raft_groups};
 use form_action::{AnyAction, FormFields, FormRoute};
 pub use form_action::{FormAction, Preview};
 pub use limit_delivery::LimitDelivery;
-use maud::{Markup, html};
+use maud::{Html, html};
 pub use move_queues::{Drain, MoveQueue, Rebalance, ReopenGroup};
 pub use resend_dead_letters::ResendDeadLetters;
 pub use reset_offsets::ResetOffsets;
@@ -108,14 +108,14 @@ pub fn router() -> Router<BrokerCell> {
 }
 
 /// Renders a link to a form with some fields prefilled.
-pub fn link<A: FormAction>(text: &str, filled: &[(&str, &str)]) -> Markup {
+pub fn link<A: FormAction>(text: &str, filled: &[(&str, &str)]) -> Html {
     let filled = filled.iter().map(|(name, value)| format!("{name}={}", encoded(value)));
     let filled: Vec<String> = filled.collect();
     html! { a.action href=(format!("{}?{}", A::PATH, filled.join("&"))) { (text) } }
 }
 
 /// Renders the action links of a topic.
-pub fn topic_links(topic: &Topic) -> Markup {
+pub fn topic_links(topic: &Topic) -> Html {
     let name = [("topic", &*topic.topic)];
     html! {
         (link::<SendMessage>("Send a message", &name)) " "
@@ -277,7 +277,7 @@ fn digest(seen: &str) -> String {
     }
 }
 
-fn page(route: FormRoute, body: Markup) -> Page {
+fn page(route: FormRoute, body: Html) -> Page {
     Page::fixed(route.area, route.title, body)
 }
 
@@ -289,7 +289,7 @@ fn respond(broker_cell: &BrokerCell, token: &str, page: PageResult) -> Response 
     response
 }
 
-fn form(route: FormRoute, action: &dyn AnyAction, broker: &Broker, token: &str) -> Markup {
+fn form(route: FormRoute, action: &dyn AnyAction, broker: &Broker, token: &str) -> Html {
     html! {
         form.action-form method="post" action=(route.path) {
             input type="hidden" name=(csrf::FIELD) value=(token);
@@ -299,13 +299,7 @@ fn form(route: FormRoute, action: &dyn AnyAction, broker: &Broker, token: &str) 
     }
 }
 
-fn confirmation(
-    route: FormRoute,
-    action: &dyn AnyAction,
-    preview: &Preview,
-    fields: &FormFields,
-    token: &str,
-) -> Markup {
+fn confirmation(route: FormRoute, action: &dyn AnyAction, preview: &Preview, fields: &FormFields, token: &str) -> Html {
     html! {
         p.health { (preview.summary) }
         form.action-form method="post" action=(route.path) {
@@ -327,7 +321,7 @@ fn change_cluster(may: &mut PermissionCheck<'_>) -> Result<(), AccessDenied> {
 }
 
 /// Renders a single-line text field.
-pub fn field(name: &str, label: &str, value: &str, hint: &str) -> Markup {
+pub fn field(name: &str, label: &str, value: &str, hint: &str) -> Html {
     html! {
         div {
             label for=(name) { (label) }
@@ -338,7 +332,7 @@ pub fn field(name: &str, label: &str, value: &str, hint: &str) -> Markup {
 }
 
 /// Renders a select field from pairs of value and label.
-pub fn choice(name: &str, label: &str, value: &str, options: &[(&str, &str)]) -> Markup {
+pub fn choice(name: &str, label: &str, value: &str, options: &[(&str, &str)]) -> Html {
     html! {
         div {
             label for=(name) { (label) }

@@ -10,7 +10,7 @@ use flotilla_controller::planning::Loads;
 use flotilla_http::admission::Principal;
 use flotilla_http::problem::Problem;
 use flotilla_http::{load, moves, topics};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 use tokio::sync::OnceCell;
 
@@ -27,7 +27,7 @@ fn steps(plan: &Moves) -> String {
 }
 
 /// Renders the preview of a plan.
-fn preview(plan: &Moves, rest: Markup) -> Preview {
+fn preview(plan: &Moves, rest: Html) -> Preview {
     Preview {
         summary: html! {
             (counted(plan.remaining, "queue")) " will move to another Raft group" (rest) ". No messages are copied: new messages are stored in the target group and existing ones stay where they are. \
@@ -58,7 +58,7 @@ impl FormAction for Rebalance {
     const AREA: &'static str = links::MOVES;
     const TITLE: &'static str = "Rebalance queues";
 
-    fn fields(&self, _: &Broker) -> Markup {
+    fn fields(&self, _: &Broker) -> Html {
         html! { p { "Distributes queues and incoming load evenly over the Raft groups, with the fewest moves." } }
     }
 
@@ -104,7 +104,7 @@ impl FormAction for MoveQueue {
     const AREA: &'static str = links::MOVES;
     const TITLE: &'static str = "Move a queue";
 
-    fn fields(&self, _: &Broker) -> Markup {
+    fn fields(&self, _: &Broker) -> Html {
         html! {
             (field("topic", "Topic", &self.topic, ""))
             (field("queue", "Queue", &self.queue, "The queue number, starting at 0."))
@@ -156,7 +156,7 @@ impl FormAction for Drain {
     const AREA: &'static str = links::RAFT_GROUPS;
     const TITLE: &'static str = "Drain a Raft group";
 
-    fn fields(&self, _: &Broker) -> Markup {
+    fn fields(&self, _: &Broker) -> Html {
         field(
             "group",
             "Raft group",
@@ -201,7 +201,7 @@ impl FormAction for ReopenGroup {
     const AREA: &'static str = links::RAFT_GROUPS;
     const TITLE: &'static str = "Reopen a Raft group";
 
-    fn fields(&self, _: &Broker) -> Markup {
+    fn fields(&self, _: &Broker) -> Html {
         field(
             "group",
             "Raft group",

@@ -11,7 +11,7 @@ use flotilla_cluster_view::Broker;
 use flotilla_http::admission::Principal;
 use flotilla_http::dead_letters;
 use flotilla_http::problem::Problem;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 
 use super::super::humanize::{count, counted};
@@ -49,7 +49,7 @@ impl FormAction for ResendDeadLetters {
     const AREA: &'static str = links::CONSUMERS;
     const TITLE: &'static str = "Resend dead letters";
 
-    fn fields(&self, _: &Broker) -> Markup {
+    fn fields(&self, _: &Broker) -> Html {
         html! {
             (field("group", "Consumer group", &self.group, ""))
             (field("queue", "Dead-letter queue", &self.queue, "Leave empty for the first queue."))

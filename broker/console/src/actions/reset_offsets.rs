@@ -10,7 +10,7 @@ use flotilla_cluster_view::Broker;
 use flotilla_http::admission::Principal;
 use flotilla_http::problem::Problem;
 use flotilla_http::{consumer_groups, offset_reset, topics};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 
 use super::super::humanize::{count, counted, parse_timestamp};
@@ -60,7 +60,7 @@ impl FormAction for ResetOffsets {
     const AREA: &'static str = links::CONSUMERS;
     const TITLE: &'static str = "Reset offsets";
 
-    fn fields(&self, _: &Broker) -> Markup {
+    fn fields(&self, _: &Broker) -> Html {
         let targets = [("time", "Timestamp"), ("beginning", "Earliest"), ("end", "Latest")];
         html! {
             (field("group", "Consumer group", &self.group, ""))

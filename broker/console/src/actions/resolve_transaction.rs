@@ -8,7 +8,7 @@ use flotilla_cluster_view::Broker;
 use flotilla_http::admission::Principal;
 use flotilla_http::problem::Problem;
 use flotilla_http::waiting::{self, Decision};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 
 use super::super::humanize::timestamp;
@@ -39,7 +39,7 @@ impl FormAction for ResolveTransaction {
     const AREA: &'static str = links::TOPICS;
     const TITLE: &'static str = "Resolve transaction";
 
-    fn fields(&self, _: &Broker) -> Markup {
+    fn fields(&self, _: &Broker) -> Html {
         let decisions = [
             ("resume", "Ask the producers again"),
             ("commit", "Commit"),

@@ -9,7 +9,7 @@ use flotilla_cluster_view::Broker;
 use flotilla_http::admission::Principal;
 use flotilla_http::problem::Problem;
 use flotilla_http::{messages, topics};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 
 use super::super::body::{self, View};
@@ -51,7 +51,7 @@ impl FormAction for SendMessage {
     const AREA: &'static str = links::MESSAGES;
     const TITLE: &'static str = "Send a message";
 
-    fn fields(&self, _: &Broker) -> Markup {
+    fn fields(&self, _: &Broker) -> Html {
         html! {
             (field("topic", "Topic", &self.topic, ""))
             div {

@@ -9,7 +9,7 @@ use flotilla_cluster_view::Broker;
 use flotilla_http::admission::Principal;
 use flotilla_http::problem::Problem;
 use flotilla_http::raft_groups;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 
 use super::super::links;
@@ -29,7 +29,7 @@ impl FormAction for TransferLeadership {
     const AREA: &'static str = links::RAFT_GROUPS;
     const TITLE: &'static str = "Transfer leadership";
 
-    fn fields(&self, _: &Broker) -> Markup {
+    fn fields(&self, _: &Broker) -> Html {
         html! {
             (field("group", "Raft group", &self.group, ""))
             (field("node", "New leader", &self.node, "A node with a voting replica."))

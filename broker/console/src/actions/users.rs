@@ -11,7 +11,7 @@ use flotilla_conversions::api_settings;
 use flotilla_http::admission::Principal;
 use flotilla_http::problem::Problem;
 use flotilla_http::users;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 
 use super::super::humanize::counted;
@@ -51,7 +51,7 @@ impl FormAction for PutUser {
     const TITLE: &'static str = "Create or update a user";
     const CONFIRMATION_FIELD: &'static str = "password";
 
-    fn fields(&self, _: &Broker) -> Markup {
+    fn fields(&self, _: &Broker) -> Html {
         let roles = [("no", "Regular user"), ("yes", "Super user")];
         html! {
             (field("user", "Name", &self.user, "The access key in RocketMQ clients."))
@@ -60,7 +60,7 @@ impl FormAction for PutUser {
         }
     }
 
-    fn confirmation_field(&self) -> Markup {
+    fn confirmation_field(&self) -> Html {
         html! {
             div {
                 label for=(Self::CONFIRMATION_FIELD) { "Password" }
@@ -123,7 +123,7 @@ impl FormAction for DeleteUser {
     const AREA: &'static str = links::USERS;
     const TITLE: &'static str = "Delete a user";
 
-    fn fields(&self, _: &Broker) -> Markup {
+    fn fields(&self, _: &Broker) -> Html {
         field("user", "User", &self.user, "Its rules are deleted with it.")
     }
 
@@ -181,7 +181,7 @@ impl FormAction for PutRule {
     const AREA: &'static str = links::USERS;
     const TITLE: &'static str = "Add a rule";
 
-    fn fields(&self, _: &Broker) -> Markup {
+    fn fields(&self, _: &Broker) -> Html {
         let decisions = [("allow", "Allow"), ("deny", "Deny")];
         html! {
             (field("user", "User", &self.user, ""))
@@ -235,7 +235,7 @@ impl FormAction for DeleteRule {
     const AREA: &'static str = links::USERS;
     const TITLE: &'static str = "Delete a rule";
 
-    fn fields(&self, _: &Broker) -> Markup {
+    fn fields(&self, _: &Broker) -> Html {
         html! {
             (field("user", "User", &self.user, ""))
             (field("resource", "Resource", &self.resource, "Exactly as written in the rule."))
