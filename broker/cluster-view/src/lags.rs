@@ -100,7 +100,7 @@ pub fn of_replica(
         let firsts = some
             .iter()
             .map(|(topic, queue)| first_offset(broker, &metadata, replica, topic, *queue));
-        let firsts: Vec<Option<i64>> = firsts.collect();
+        let firsts: Vec<Option<FirstOffset>> = firsts.collect();
         replica.state.with(|state| {
             let open = some.iter().zip(firsts);
             lags.extend(
@@ -119,18 +119,30 @@ pub fn of_replica(
     lags
 }
 
-/// Returns an offset before which no segment of a queue has a message. If the queue has moved, that offset is exact only if this
-/// node has a replica of the first segment.
-fn first_offset(broker: &Broker, metadata: &Metadata, replica: &Replica, name: &str, queue: u32) -> Option<i64> {
-    let (uid, _) = replica.state.topic_identity(name)?;
-    let topic = metadata.topic(name).filter(|topic| topic.id == uid)?;
+/// An offset before which no segment of a queue has a message.
+struct FirstOffset {
+    /// The topic in the metadata. A replica may still have a deleted topic of the same name.
+    topic_uid: u64,
+    offset: i64,
+}
+
+/// Returns where a queue begins. If it has moved, the offset is exact only if this node has a replica of the first segment.
+fn first_offset(
+    broker: &Broker,
+    metadata: &Metadata,
+    replica: &Replica,
+    name: &str,
+    queue: u32,
+) -> Option<FirstOffset> {
+    let topic = metadata.topic(name)?;
     let first = topic.queues.get(queue as usize)?.first()?;
-    if first.end.is_none() && first.group == replica.number {
-        return Some(first.start);
-    }
-    let holder = broker.replicas.get(first.group);
+    let has_moved = first.end.is_some() || first.group != replica.number;
+    let holder = has_moved.then(|| broker.replicas.get(first.group)).flatten();
     let segment = holder.and_then(|holder| holder.state.segment(name, queue, first.generation));
-    Some(segment.map_or(first.start, |segment| segment.min_offset))
+    Some(FirstOffset {
+        topic_uid: topic.id,
+        offset: segment.map_or(first.start, |segment| segment.min_offset),
+    })
 }
 
 fn of_queue(
@@ -138,12 +150,13 @@ fn of_queue(
     consumer_group: &str,
     topic: &str,
     queue: u32,
-    first: Option<i64>,
+    first: Option<FirstOffset>,
     now_ms: i64,
 ) -> Option<QueueLag> {
     let (id, open) = state.topics.queue(topic, queue)?;
     let consumer_offset = state.consumer_offsets.get(consumer_group, topic, queue);
-    let next = match consumer_offset.max(first) {
+    let first = first.filter(|first| state.topics.get(topic).is_some_and(|here| here.uid == first.topic_uid));
+    let next = match consumer_offset.max(first.map(|first| first.offset)) {
         // Earlier offsets are in other segments, where they may still be unread.
         Some(offset) if open.start > 0 && offset < open.start => offset,
         Some(offset) => offset.max(open.min_offset),
