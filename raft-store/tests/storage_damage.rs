@@ -362,3 +362,25 @@ fn startup_reads_only_uncheckpointed_or_unapplied_records() {
     assert_eq!(driver.run(log.read_one(2)).unwrap(), Some(expected(2)));
     assert_eq!(log.damage(), (1, 1));
 }
+
+#[test]
+fn a_startup_without_appends_leaves_a_checkpoint_for_the_next_one() {
+    let mut driver = Driver::new();
+    let (disk, applied) = (driver.disk(), Some(expected(60).log_id));
+    driver.run(async {
+        let log = open_checkpointed(&disk, 64 << 10, None).await.unwrap();
+        append_each(&log, (1..=60).map(expected)).await;
+        log.close().await;
+        open_checkpointed(&disk, 64 << 10, applied).await.unwrap().close().await;
+    });
+    // A scan would find this damage and refuse to open the log.
+    let path = disk.files().into_iter().find(|path| is_log(path)).unwrap();
+    let mut bytes = disk.content(&path).unwrap();
+    bytes[(FILE_HEADER_BYTES + expected(1).stored_bytes()) as usize + 20] ^= 1;
+    disk.put(&path, bytes);
+    let log = driver.run(open(&disk, 64 << 10, applied)).unwrap();
+    assert_eq!(log.last(), applied);
+    log.borrow_from(peer());
+    assert_eq!(driver.run(log.read_one(2)).unwrap(), Some(expected(2)));
+    assert_eq!(log.damage(), (1, 1));
+}

@@ -91,8 +91,8 @@ pub type RecordCheck = fn(&Record) -> Result<(), NewerFormat>;
 pub struct LogOptions {
     /// The size at which the log rolls to a new file. Only a single larger record can exceed it.
     pub file_bytes: u64,
-    /// The last file gets a new checkpoint each time it grows by this many bytes. Startup scans the records after the
-    /// checkpoint.
+    /// The last file gets a new checkpoint each time it grows by this many bytes, and at startup if it has this size.
+    /// Startup scans the records after the checkpoint.
     pub checkpoint_bytes: u64,
     /// Bytes of recent records kept in memory, in addition to those not yet on disk.
     pub tail_bytes: usize,

@@ -109,7 +109,23 @@ pub(super) async fn open<D: Disk>(
 ) -> Result<LogShared<D>, OpenError> {
     let (shared, marker) = open_without_files(disk, directory, identity, options).await?;
     load_files(&shared, marker, known_synced).await?;
+    replace_checkpoint(&shared).await;
     Ok(shared)
+}
+
+/// Replaces the checkpoint that [`load_files`] has removed. The follower of an idle Raft group appends nothing, so its next
+/// startup would otherwise scan the whole last file.
+async fn replace_checkpoint<D: Disk>(shared: &LogShared<D>) {
+    let due = {
+        let state = shared.state.lock();
+        let is_long =
+            |entry: &&FileEntry<D>| FILE_HEADER_BYTES + u64::from(entry.end) >= shared.options.checkpoint_bytes;
+        let last = state.files.back().filter(is_long);
+        last.map(|entry| entry.file.clone()).zip(state.last_record())
+    };
+    if let Some((file, synced)) = due {
+        checkpoint::save(shared, &file, synced).await;
+    }
 }
 
 /// Opens the vote and the marker of a log, without its records. Call [`rewrite_slots`] before relying on either.

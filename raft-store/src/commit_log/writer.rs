@@ -265,23 +265,11 @@ impl<D: Disk> LogWriter<D> {
         self.finish()?;
         if end >= self.checkpointed + self.shared.options.checkpoint_bytes {
             self.checkpointed = end;
-            self.checkpoint().await;
+            if let (Some(file), Some(synced)) = (&self.current, self.synced) {
+                checkpoint::save(&self.shared, file, synced).await;
+            }
         }
         Ok(())
-    }
-
-    /// Writes a checkpoint. A failure only slows down the next startup.
-    async fn checkpoint(&mut self) {
-        let (Some(file), Some(synced)) = (&self.current, self.synced) else {
-            return;
-        };
-        let Some(mut index) = self.shared.state.lock().index_of(file) else {
-            return;
-        };
-        index.truncate(&file.header, synced.index + 1);
-        if let Err(error) = checkpoint::write(&self.shared.disk, &file.directory, &file.header, &index).await {
-            tracing::warn!(identity = %self.shared.identity, %error, "failed to write log checkpoint; the next startup may be slower");
-        }
     }
 
     async fn write(&mut self, group: WriteGroup<D>) -> io::Result<()> {
