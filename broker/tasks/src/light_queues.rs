@@ -29,6 +29,8 @@ const ABANDONED_AFTER_MS: i64 = 3_600_000;
 /// Commands per log entry.
 const COMMANDS_MAX: usize = 512;
 const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
+/// The pause after a whole batch of live records. A pass over a large index then costs an idle node hardly any CPU time.
+const SWEEP_BACKOFF: Duration = Duration::from_secs(60);
 /// Index records scanned per batch. The sweep continues while more than a tenth of a batch is removed.
 const SWEEP_BATCH: usize = 10_000;
 
@@ -154,10 +156,10 @@ impl Task<OnReplica> for Sweep {
         let swept = replica.read_state(move |state| state.sweep_light_index(&from, SWEEP_BATCH));
         let (from, removed) = swept.await.context("failed to sweep the index of light queues")?;
         *self = Self { from, begun_after };
-        Ok(if removed > SWEEP_BATCH / 10 {
-            Next::NOW
-        } else {
-            Next::Interval
+        Ok(match removed {
+            0 if !self.from.is_empty() => Next::After(SWEEP_BACKOFF),
+            _ if removed > SWEEP_BATCH / 10 => Next::NOW,
+            _ => Next::Interval,
         })
     }
 }
