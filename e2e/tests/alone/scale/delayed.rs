@@ -16,7 +16,7 @@ use flotilla_e2e::transaction::{Half, half_request};
 use flotilla_e2e::{filler, progress, wait};
 use serde_json::json;
 
-use super::idle::measure_idle;
+use super::idle::{await_merged, measure_idle};
 use super::{report_all, resident_mib, restart_ms, start_limited};
 use crate::alone;
 
@@ -157,6 +157,8 @@ fn distant_delayed_messages_cost_neither_memory_nor_restart_time() -> Result<()>
     let mut figures = Vec::new();
     for numbers in [0..few, few..10 * few] {
         let loaded = fill(&mut cluster, numbers, few / 2, sample_delay_ms)?;
+        // Otherwise the restart would share the processors with the compactions of all three nodes.
+        await_merged(&cluster)?;
         let restart = restart_ms(&mut cluster, KILLED)?;
         figures.push([loaded, resident_mib(&cluster, KILLED)?, restart]);
     }

@@ -22,6 +22,25 @@ const QUEUES: u32 = 3;
 const CORE_PERCENT_MAX: f64 = 2.0;
 const SETTLED_WITHIN: Duration = Duration::from_secs(1_800);
 
+fn usage_of_nodes(cluster: &Cluster) -> Result<Vec<Usage>> {
+    cluster
+        .nodes()
+        .iter()
+        .map(|node| Usage::of(cluster, &node.name))
+        .collect()
+}
+
+/// Waits until RocksDB has merged the tables that earlier writes left. That work ends, but competes for the processors.
+pub(super) fn await_merged(cluster: &Cluster) -> Result<()> {
+    let nodes = usage_of_nodes(cluster)?;
+    let merging = || -> Result<Duration> { nodes.iter().map(|node| node.thread_cpu_time("rocksdb")).sum() };
+    wait::until("RocksDB has merged its tables", SETTLED_WITHIN, || {
+        let before = merging()?;
+        sleep(Duration::from_secs(sized(1, 10)));
+        Ok((merging()? == before).then_some(()))
+    })
+}
+
 /// Prints the CPU time that each node uses without requests. `make scale` checks the goal.
 fn report_idle(cluster: &Cluster, what: &str) -> Result<()> {
     measure_idle(cluster, what).map(|check_goal| check_goal())
@@ -29,15 +48,8 @@ fn report_idle(cluster: &Cluster, what: &str) -> Result<()> {
 
 /// Like [`report_idle`], but returns the check, so that a missed goal does not hide a test's other figures.
 pub(super) fn measure_idle(cluster: &Cluster, what: &str) -> Result<impl FnOnce() + use<>> {
-    let nodes = cluster.nodes().iter().map(|node| Usage::of(cluster, &node.name));
-    let nodes = nodes.collect::<Result<Vec<_>>>()?;
-    // The writes before have left tables to merge, which is work that ends.
-    let merging = || -> Result<Duration> { nodes.iter().map(|node| node.thread_cpu_time("rocksdb")).sum() };
-    wait::until("RocksDB has merged its tables", SETTLED_WITHIN, || {
-        let before = merging()?;
-        sleep(Duration::from_secs(sized(1, 10)));
-        Ok((merging()? == before).then_some(()))
-    })?;
+    await_merged(cluster)?;
+    let nodes = usage_of_nodes(cluster)?;
     let counters = || -> Result<Vec<(Duration, u64)>> {
         let of_node = |node: &Usage| Ok((node.cpu_time()?, node.read_bytes()?));
         nodes.iter().map(of_node).collect()
