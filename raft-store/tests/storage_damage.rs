@@ -340,6 +340,13 @@ fn record_damaged_after_startup_is_never_served() {
     assert_eq!(log.damage(), (1, 1));
 }
 
+fn damage_second_record(disk: &SimulatedDisk) {
+    let path = disk.files().into_iter().find(|path| is_log(path)).unwrap();
+    let mut bytes = disk.content(&path).unwrap();
+    bytes[(FILE_HEADER_BYTES + expected(1).stored_bytes()) as usize + 20] ^= 1;
+    disk.put(&path, bytes);
+}
+
 #[test]
 fn startup_reads_only_uncheckpointed_or_unapplied_records() {
     let mut driver = Driver::new();
@@ -350,10 +357,7 @@ fn startup_reads_only_uncheckpointed_or_unapplied_records() {
         assert_eq!(log.files().len(), 1);
         log.close().await;
     });
-    let path = disk.files().into_iter().find(|path| is_log(path)).unwrap();
-    let mut bytes = disk.content(&path).unwrap();
-    bytes[(FILE_HEADER_BYTES + expected(1).stored_bytes()) as usize + 20] ^= 1;
-    disk.put(&path, bytes);
+    damage_second_record(&disk);
     let mut start = |applied| driver.run(open(&disk.copy(), 64 << 10, Some(expected(applied).log_id)));
     assert!(matches!(start(1), Err(OpenError::Damaged { log_index: Some(2), .. })));
     let log = start(2).unwrap();
@@ -374,10 +378,7 @@ fn a_startup_without_appends_leaves_a_checkpoint_for_the_next_one() {
         open_checkpointed(&disk, 64 << 10, applied).await.unwrap().close().await;
     });
     // A scan would find this damage and refuse to open the log.
-    let path = disk.files().into_iter().find(|path| is_log(path)).unwrap();
-    let mut bytes = disk.content(&path).unwrap();
-    bytes[(FILE_HEADER_BYTES + expected(1).stored_bytes()) as usize + 20] ^= 1;
-    disk.put(&path, bytes);
+    damage_second_record(&disk);
     let log = driver.run(open(&disk, 64 << 10, applied)).unwrap();
     assert_eq!(log.last(), applied);
     log.borrow_from(peer());

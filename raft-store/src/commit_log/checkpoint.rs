@@ -5,8 +5,8 @@
 //! and is not fsynced: if it is missing, torn or belongs to another file, the log file is scanned from the start.
 //!
 //! Invariant: it holds the correct positions of the applied entries. Later entries may be replaced, so a truncation
-//! removes it, as does every startup, which may truncate a torn tail. If the file is long enough, a successful startup writes
-//! a new one, and so does the first append after a startup or truncation.
+//! removes it, as does every startup, which may truncate a torn tail. If the file is long enough, a successful startup
+//! writes a new one, and so does the first append after a truncation.
 
 use std::io;
 use std::path::Path;

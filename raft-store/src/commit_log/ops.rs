@@ -119,6 +119,8 @@ pub(super) struct IdleWriter<D: Disk> {
     pub marker_value: Marker,
     /// The last entry in the files.
     pub last_record: Option<LogId>,
+    /// The end of the last file at the checkpoint that startup wrote, or zero.
+    pub checkpointed: u64,
 }
 
 pub(super) fn complete_all(completions: impl Iterator<Item = Completion>, failure: &LogFailure) {

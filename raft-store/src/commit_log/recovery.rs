@@ -116,16 +116,19 @@ pub(super) async fn open<D: Disk>(
 /// Replaces the checkpoint that [`load_files`] has removed. The follower of an idle Raft group appends nothing, so its next
 /// startup would otherwise scan the whole last file.
 async fn replace_checkpoint<D: Disk>(shared: &LogShared<D>) {
-    let due = {
-        let state = shared.state.lock();
-        let is_long =
-            |entry: &&FileEntry<D>| FILE_HEADER_BYTES + u64::from(entry.end) >= shared.options.checkpoint_bytes;
-        let last = state.files.back().filter(is_long);
-        last.map(|entry| entry.file.clone()).zip(state.last_record())
+    let (file, synced) = {
+        let mut state = shared.state.lock();
+        let (Some(last), Some(synced)) = (state.files.back(), state.last_record()) else {
+            return;
+        };
+        let (file, end) = (last.file.clone(), FILE_HEADER_BYTES + u64::from(last.end));
+        if end < shared.options.checkpoint_bytes {
+            return;
+        }
+        state.idle.as_mut().expect("the writer has not started").checkpointed = end;
+        (file, synced)
     };
-    if let Some((file, synced)) = due {
-        checkpoint::save(shared, &file, synced).await;
-    }
+    checkpoint::save(shared, &file, synced).await;
 }
 
 /// Opens the vote and the marker of a log, without its records. Call [`rewrite_slots`] before relying on either.
@@ -159,6 +162,7 @@ pub(super) async fn open_without_files<D: Disk>(
             marker: marker_slots,
             marker_value: marker,
             last_record: None,
+            checkpointed: 0,
         }),
         active: None,
         prepared: None,

@@ -147,7 +147,7 @@ impl<D: Disk> LogWriter<D> {
             written,
             synced: written,
             unsynced_bytes: 0,
-            checkpointed: 0,
+            checkpointed: idle.checkpointed,
         }
     }
 
