@@ -23,8 +23,8 @@ const STEP_BYTES: usize = 1 << 20;
 const STATE_STEP_BYTES: usize = 16 << 20;
 /// Keys and values take less than this many times the bytes of their tables, which omit common prefixes of keys.
 const RECORD_BYTES_FACTOR: u64 = 2;
-/// Backoff after an error that could not be repaired.
-const PAUSE_AFTER_ERROR: Duration = Duration::from_secs(5);
+/// The backoff after an error that could not be repaired, and the time before the first pass over the state.
+const PAUSE: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub struct LogScrub {
@@ -32,7 +32,7 @@ pub struct LogScrub {
 }
 
 impl Task<OnReplica> for LogScrub {
-    const SCHEDULE: Schedule = Schedule::every(PAUSE_AFTER_ERROR, "log-scrub").during_restore();
+    const SCHEDULE: Schedule = Schedule::every(PAUSE, "log-scrub").during_restore();
 
     async fn round(&mut self, scope: &Arc<OnReplica>) -> Outcome {
         let OnReplica { broker, replica } = &**scope;
@@ -55,7 +55,8 @@ pub struct StateScrub {
 }
 
 impl Task<OnReplica> for StateScrub {
-    const SCHEDULE: Schedule = Schedule::every(PAUSE_AFTER_ERROR, "state-scrub").during_restore();
+    // Delayed, because the first step would compete for the processors with the replicas that are still opening.
+    const SCHEDULE: Schedule = Schedule::every(PAUSE, "state-scrub").delayed().during_restore();
 
     async fn round(&mut self, scope: &Arc<OnReplica>) -> Outcome {
         let OnReplica { broker, replica } = &**scope;
@@ -91,7 +92,7 @@ async fn scrub_log(metrics: &Metrics, replica: &Replica, round: Duration, from: 
             Err(error) => {
                 warn!(group = replica.name, from = next, %error, "failed to scrub log; skipping entry");
                 from = Some(next + 1);
-                sleep(PAUSE_AFTER_ERROR).await;
+                sleep(PAUSE).await;
             }
         }
     }
@@ -113,7 +114,7 @@ async fn scrub_state(metrics: &Metrics, replica: &Replica, round: Duration, mut 
             }
             Err(error) => {
                 warn!(group = replica.name, %error, "failed to scrub state");
-                sleep(PAUSE_AFTER_ERROR).await;
+                sleep(PAUSE).await;
             }
         }
     }
