@@ -90,6 +90,13 @@ fn load(cluster: &Cluster, count: usize, request: impl Fn(usize) -> RemotingComm
     })
 }
 
+/// The baseline of the other cases. It is mostly Raft heartbeats, whose cost depends on how fast the machine wakes a thread.
+#[test]
+fn an_empty_cluster_costs_little_cpu_time() -> Result<()> {
+    let _alone = alone();
+    report_idle(&start_limited(&[])?, "no data")
+}
+
 #[test]
 fn compacted_keys_cost_no_cpu_time() -> Result<()> {
     let _alone = alone();
