@@ -9,6 +9,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Value, json};
 use ureq::http::{HeaderMap, Request, header};
+use ureq::typestate::WithBody;
 use ureq::{Agent, RequestBuilder};
 
 use crate::{retry, timing, wait};
@@ -63,6 +64,12 @@ impl Answer {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Metrics(BTreeMap<(String, BTreeMap<String, String>), f64>);
 
+/// Ends the connection with this request. A server that rejects a request before its body has arrived closes the connection
+/// without saying so. Unlike a browser, ureq does not retry the next request if that races with the close.
+pub fn without_reuse(request: RequestBuilder<WithBody>) -> RequestBuilder<WithBody> {
+    request.header(header::CONNECTION, "close")
+}
+
 impl Http {
     /// Creates a client for `address`.
     pub fn new(address: SocketAddr) -> Self {
@@ -116,13 +123,13 @@ impl Http {
 
     /// Sends a `POST` request and returns the status and body.
     pub fn post(&self, path: &str, body: &Value) -> Result<(u16, Value)> {
-        let request = self.agent.post(format!("{}{path}", self.base));
+        let request = without_reuse(self.agent.post(format!("{}{path}", self.base)));
         read(self.by_user(request).send_json(body), path)
     }
 
     /// Sends a `PUT` request and returns the status and body.
     pub fn put(&self, path: &str, body: &Value) -> Result<(u16, Value)> {
-        let request = self.agent.put(format!("{}{path}", self.base));
+        let request = without_reuse(self.agent.put(format!("{}{path}", self.base)));
         read(self.by_user(request).send_json(body), path)
     }
 
@@ -147,7 +154,10 @@ impl Http {
             request = request.header(header::AUTHORIZATION, user);
         }
         let answer = match body {
-            Some(text) => self.agent.run(request.body(text.to_owned())?),
+            // See `without_reuse`.
+            Some(text) => self
+                .agent
+                .run(request.header(header::CONNECTION, "close").body(text.to_owned())?),
             None => self.agent.run(request.body(())?),
         };
         let mut answer = answer.with_context(|| format!("{method} {path}"))?;

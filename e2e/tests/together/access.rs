@@ -28,7 +28,7 @@ use flotilla_e2e::client::{Client, pull_request};
 use flotilla_e2e::cluster::{ADMINS_PASSWORD, Cluster, SECRETS_KEY, Shape};
 use flotilla_e2e::grpc_clients::{GrpcClient, Language, Program, long_timeout};
 use flotilla_e2e::grpc_requests::{block_on, code, connect_as, route};
-use flotilla_e2e::http::Http;
+use flotilla_e2e::http::{Http, without_reuse};
 use flotilla_e2e::java::{Java, VERSIONS};
 use flotilla_e2e::signed_clients::SignedClients;
 use flotilla_e2e::transaction::{Half, half_request};
@@ -333,8 +333,7 @@ fn walk_forms(address: SocketAddr) -> Result<()> {
         let path = format!("{address}/console/{form}");
         let shown = agent.get(&path).header("authorization", &bob).call()?;
         ensure!(shown.status() == 200, "{form}: {}", shown.status());
-        let sent = agent
-            .post(&path)
+        let sent = without_reuse(agent.post(&path))
             .header("authorization", &bob)
             .header("origin", &address)
             .header("cookie", format!("flotilla-console={token}"));

@@ -6,7 +6,7 @@ use std::time::Duration;
 use flotilla_e2e::admin::{EMPTY, SOON, ask, at, found, get, is_problem, one, queues, send, steady_three, topics};
 use flotilla_e2e::command::{fails, succeeds, succeeds_with_progress};
 use flotilla_e2e::consumer::Consumer;
-use flotilla_e2e::http::{Answer, Http};
+use flotilla_e2e::http::{Answer, Http, without_reuse};
 use flotilla_e2e::wait;
 use serde_json::{Value, json};
 use ureq::Agent;
@@ -310,7 +310,7 @@ impl Browser {
 
     /// Sends a form as a page of `origin` would: status, where it leads, and the page.
     fn send_from(&self, origin: &str, path: &str, fields: &[(&str, &str)]) -> (u16, String, String) {
-        let form = self.agent.post(format!("{}{path}", self.address));
+        let form = without_reuse(self.agent.post(format!("{}{path}", self.address)));
         let form = form.header("origin", origin).header("cookie", &self.cookie);
         let mut answer = form.send_form(fields.iter().copied()).expect("an answer");
         let location = answer
@@ -503,7 +503,7 @@ fn forms_work_behind_a_proxy_that_drops_the_port() {
     let token = field_value(&form, "token");
     // A load balancer may pass the submission to another node.
     let post = |origin: &str, path: &str, token: &str| {
-        let request = browser.agent.post(url(1, path)).header("host", "mq.example");
+        let request = without_reuse(browser.agent.post(url(1, path))).header("host", "mq.example");
         let request = request.header("origin", origin).header("cookie", &browser.cookie);
         let fields = [("topic", "orders"), ("button", "confirm"), ("token", token)];
         request.send_form(fields).expect("an answer").status().as_u16()

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use flotilla_e2e::admin::at;
 use flotilla_e2e::cluster::{Cluster, Shape};
-use flotilla_e2e::command::{fails, succeeds};
+use flotilla_e2e::command::{fails, succeeds_with_progress};
 use flotilla_e2e::{time_bound, timing};
 
 /// What the node is told to wait for clients at most.
@@ -96,7 +96,7 @@ fn a_killed_node_resets_its_connections() -> Result<()> {
 fn health_check_fails_as_soon_as_a_node_has_exited() -> Result<()> {
     let mut cluster = Cluster::start(3)?;
     let health = format!("cluster health --http {}", at(cluster.nodes()[0].ports.http));
-    succeeds(&format!("{health} --wait 2m"), "");
+    succeeds_with_progress(&format!("{health} --wait 2m"), "");
     cluster.terminate(2)?;
     fails(&health, 1, &["lacks its replica on n3"]);
     Ok(())
