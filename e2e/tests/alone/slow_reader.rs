@@ -78,9 +78,8 @@ fn do_not_read(cluster: &Cluster, messages_are: &str) {
     time_bound!(slowest <= SERVED_WITHIN, "somebody else waited for {slowest:?}");
 
     drop(readers);
+    // Without further requests, whose allocations would make the allocator check for free memory by itself.
     let kept = wait::until("the memory is given back", GIVEN_BACK_WITHIN, || {
-        // The allocator gives back while it is asked for something.
-        good.send(TOPIC, 1, "on and on")?;
         let now = usage.resident_bytes()?;
         anyhow::ensure!(now <= before + MEMORY_KEPT_MAX, "{} are left", mib(now));
         Ok(Some(now))
