@@ -385,3 +385,27 @@ fn a_startup_without_appends_leaves_a_checkpoint_for_the_next_one() {
     assert_eq!(driver.run(log.read_one(2)).unwrap(), Some(expected(2)));
     assert_eq!(log.damage(), (1, 1));
 }
+
+#[test]
+fn the_checkpoint_of_a_startup_is_replaced_only_once_the_log_has_grown() {
+    let mut driver = Driver::new();
+    let disk = driver.disk();
+    let checkpoint = || {
+        let path = disk.files().into_iter().find(|path| path.ends_with("checkpoint"));
+        disk.content(&path.unwrap()).unwrap()
+    };
+    driver.run(async {
+        let log = open_checkpointed(&disk, 64 << 10, None).await.unwrap();
+        append_each(&log, (1..=60).map(expected)).await;
+        log.close().await;
+        let log = open_checkpointed(&disk, 64 << 10, None).await.unwrap();
+        let at_startup = checkpoint();
+        // The writer saves a checkpoint after it has answered, so the second append waits for that of the first.
+        append_each(&log, (61..=62).map(expected)).await;
+        assert_eq!(checkpoint(), at_startup);
+        append_each(&log, (63..=120).map(expected)).await;
+        assert_eq!(log.files().len(), 1);
+        assert_ne!(checkpoint(), at_startup);
+        log.close().await;
+    });
+}
