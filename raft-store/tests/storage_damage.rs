@@ -400,7 +400,7 @@ fn the_checkpoint_of_a_startup_is_replaced_only_once_the_log_has_grown() {
         log.close().await;
         let log = open_checkpointed(&disk, 64 << 10, None).await.unwrap();
         let at_startup = checkpoint();
-        // The writer saves a checkpoint after it has answered, so the second append waits for that of the first.
+        // The writer saves a checkpoint after it acknowledges an append, so a second append waits for any such save.
         append_each(&log, (61..=62).map(expected)).await;
         assert_eq!(checkpoint(), at_startup);
         append_each(&log, (63..=120).map(expected)).await;
