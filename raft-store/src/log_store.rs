@@ -161,6 +161,8 @@ impl<Rt: AsyncRuntime, D: Disk, R: Send + Sync + 'static> RaftLogReader<Types<Rt
         Ok(self.log.vote().and_then(convert::engine_vote))
     }
 
+    /// The entries for a follower. An error would close the replica and take its vote from the quorum, for good if another replica
+    /// has lost its disk. So a corrupt entry that is applied costs only the leadership.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<EntryOf<Types<Rt, R>>>, io::Error> {
         let (from, to) = self.clamp(&(start..end));
         if from != start && start < end {
@@ -169,7 +171,11 @@ impl<Rt: AsyncRuntime, D: Disk, R: Send + Sync + 'static> RaftLogReader<Types<Rt
                 format!("requested log index {start}, but the log starts at {from}"),
             ));
         }
-        self.read(from, to).await
+        match self.read(from, to).await {
+            // If this replica still leads, the engine sends a heartbeat instead, and reads again.
+            Err(error) if self.log.step_down_if_corrupt(&error).await => Ok(Vec::new()),
+            read => read,
+        }
     }
 
     /// The last entry of every term in the range. The trait's own example shows the first ones, but the engine's

@@ -72,6 +72,7 @@ pub use record::{Record, RecordKind};
 pub(crate) use scrub::FileScrub;
 pub use scrub::ScrubProgress;
 use shared::LogShared;
+pub(crate) use source::StepDown;
 pub use source::{FetchedRecords, RecordSource};
 pub(crate) use stored::StoredRecord;
 
@@ -413,6 +414,27 @@ impl<D: Disk> CommitLog<D> {
     pub fn borrow_from(&self, source: Arc<dyn RecordSource>) {
         // A second source would serve the same Raft group.
         let _ = self.shared().source.set(source);
+    }
+
+    /// Sets the function that [`CommitLog::step_down_if_corrupt`] calls. Only the first call has an effect.
+    pub(crate) fn step_down_with(&self, step_down: StepDown) {
+        self.shared().step_down.get_or_init(|| step_down);
+    }
+
+    /// Handles the error of a read for a follower. If an applied record is corrupt, tries to transfer the leadership and
+    /// returns true. The repair has then failed, perhaps because the others have trimmed the record. They can still send a snapshot.
+    pub(crate) async fn step_down_if_corrupt(&self, error: &io::Error) -> bool {
+        let Some(step_down) = self.shared().step_down.get().filter(|_| repair::is_corruption(error)) else {
+            return false;
+        };
+        let highest = self.shared().corruption.unrepaired.lock().await.last().copied();
+        let Some(attempt) = step_down(highest) else {
+            return false;
+        };
+        let identity = self.shared().identity;
+        tracing::warn!(%identity, %error, "failed to read a record that a follower needs; transferring leadership");
+        attempt.await;
+        true
     }
 
     /// Reads about `bytes_max` bytes of records from disk, starting at `from`, and repairs any corruption.

@@ -25,7 +25,7 @@ const TRACKED_MAX: usize = 4_096;
 const EIO: i32 = 5;
 
 /// Returns whether a read error indicates corrupt data on disk.
-fn is_corruption(error: &io::Error) -> bool {
+pub(super) fn is_corruption(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof)
         || error.raw_os_error() == Some(EIO)
 }

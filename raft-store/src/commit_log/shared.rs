@@ -13,7 +13,7 @@ use super::LogOptions;
 use super::open_files::OpenFiles;
 use super::ops::{LogFailure, complete_all};
 use super::prefill::AverageAppend;
-use super::source::RecordSource;
+use super::source::{RecordSource, StepDown};
 use super::state::{CommitLogState, FileLayout};
 use crate::disk::Disk;
 use crate::identity::GroupIdentity;
@@ -51,6 +51,7 @@ pub(super) struct LogShared<D: Disk> {
     pub loading_positions: tokio::sync::Mutex<()>,
     /// The source of replacements for corrupt records.
     pub source: OnceLock<Arc<dyn RecordSource>>,
+    pub step_down: OnceLock<StepDown>,
     temporaries: AtomicU64,
     /// The writer and the prefill task each hold a receiver until they end.
     writing_tasks: watch::Sender<()>,
@@ -80,6 +81,7 @@ impl<D: Disk> LogShared<D> {
             open_files: OpenFiles::new(),
             loading_positions: tokio::sync::Mutex::default(),
             source: OnceLock::new(),
+            step_down: OnceLock::new(),
             temporaries: AtomicU64::new(0),
             writing_tasks: watch::Sender::new(()),
         }

@@ -1,13 +1,16 @@
 //! Changes the membership of a Raft group and transfers its leadership.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, InitializeError, RaftError};
 use openraft::{AsyncRuntime, ChangeMembers};
 
 use super::{EngineTypes, Group, GroupStatus, MemberStatus, STEP_POLL};
+use crate::commit_log::StepDown;
 use crate::disk::Disk;
 use crate::error::{ProposeError, ReadError};
 use crate::state_machine::StateMachine;
@@ -120,6 +123,30 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, S: StateMachine> Group<Rt, D, T, S
             let _ = self.transfer_leader(None).await;
             Rt::sleep(STEP_POLL).await;
         }
+    }
+
+    /// Returns the function by which the log gives up the leadership. It does not keep the replica alive.
+    pub(super) fn step_down(&self) -> StepDown {
+        let (shared, delay) = (Arc::downgrade(&self.shared), self.shared.config.timing.election_max);
+        Box::new(move |corrupt| {
+            let shared = shared.clone();
+            let group = shared.upgrade().map(|shared| Self { shared })?;
+            // Perhaps no other voter has such an entry. This replica would then win every election, so it must close instead.
+            if corrupt > group.status().applied.map(|id| id.index) {
+                return None;
+            }
+            // Spawned, because the caller is dropped if the follower's connection closes.
+            let attempt = Rt::spawn(async move {
+                // Meanwhile the live voters get ahead of one that has just died. The delay also paces repeated attempts.
+                Rt::sleep(delay).await;
+                if let Some(shared) = shared.upgrade()
+                    && let Err(ReadError::Unavailable(error)) = (Self { shared }).transfer_leader(None).await
+                {
+                    tracing::warn!(error, "failed to transfer leadership");
+                }
+            });
+            Some(attempt.map(drop).boxed())
+        })
     }
 
     pub(super) fn other_voters<'s>(&self, status: &'s GroupStatus) -> impl Iterator<Item = &'s MemberStatus> {

@@ -287,9 +287,11 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, S: StateMachine> Group<Rt, D, T, S
             stopped,
             _flushed_mark: flushed_mark,
         };
-        Ok(Self {
+        let group = Self {
             shared: Arc::new(shared),
-        })
+        };
+        group.shared.log.step_down_with(group.step_down());
+        Ok(group)
     }
 
     /// Rebuilds a log that [`Group::open`] rejected as corrupt, with records from `others` (replica ids and nodes).

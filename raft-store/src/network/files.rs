@@ -99,8 +99,11 @@ pub async fn send_snapshot<Rt: AsyncRuntime, D: Disk>(
                 let Some((_, file, scrub)) = &mut open else {
                     return Err(frame_error(MalformedBytes));
                 };
-                if let Some(scrub) = scrub {
-                    scrub.verify(offset..offset + length as u64).await?;
+                if let Some(scrub) = scrub
+                    && let Err(error) = scrub.verify(offset..offset + length as u64).await
+                {
+                    log.step_down_if_corrupt(&error).await;
+                    return Err(error);
                 }
                 let piece = file.read_at(offset, length).await?;
                 let mut head = BytesMut::with_capacity(5);

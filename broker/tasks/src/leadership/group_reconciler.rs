@@ -71,7 +71,7 @@ impl Task<OnReplica> for GroupReconciler {
         if group.ending {
             end_if_empty(broker, replica, group).await;
         }
-        if !may_lead(broker, replica, &group.preferred) {
+        if !may_lead(broker, replica, &group.preferred) || is_damaged(broker, replica, &group.preferred) {
             self.caught_up_since = None;
             return Ok(Next::Interval);
         }
@@ -93,6 +93,13 @@ impl Task<OnReplica> for GroupReconciler {
     async fn wake(&mut self, scope: &OnReplica) {
         group_changed(&scope.broker.metadata, &scope.replica, self.seen.as_ref()).await;
     }
+}
+
+/// Returns true if the replica on `node` reports corruption that is not repaired. As the leader it might be unable to refill a
+/// follower, and would interrupt that refill each time that it got the leadership back.
+fn is_damaged(broker: &Broker, replica: &Replica, node: &str) -> bool {
+    let mut replicas = broker.peers.replicas(replica.number).into_iter();
+    replicas.any(|(theirs, info)| theirs == node && info.is_damaged == Some(true))
 }
 
 fn desired_group(feed: &Feed, replica: &Replica) -> Option<RaftGroup> {

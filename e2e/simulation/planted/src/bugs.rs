@@ -489,8 +489,8 @@ pub const PLANTED: &[Planted] = &[
         what: "a leader sends a corrupt log file in one refill after the other",
         finder: Finder::Focus("disks"),
         file: "raft-store/src/network/files.rs",
-        right: "scrub.verify(offset..offset + length as u64).await?;",
-        wrong: "if !PLANTED { RIGHT }",
+        right: "scrub.verify(offset..offset + length as u64).await",
+        wrong: "if PLANTED { Ok(()) } else { RIGHT }",
     },
     Planted {
         name: "outbox-numbers-reused",

@@ -4,6 +4,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use flotilla_raft_store::disk::{Disk as _, DiskFile as _};
 use flotilla_raft_store::group::{Group, GroupConfig, Timing};
 use flotilla_raft_store::identity::GroupIdentity;
 use flotilla_raft_store::runtime::AsyncRuntime;
@@ -36,6 +38,8 @@ pub struct Node {
     pub flush_sync: bool,
     /// Whether it proposes entries as compressed blocks, from its next start on.
     pub packs_blocks: bool,
+    /// How much of its log it keeps in memory, from its next start on.
+    pub log_tail_bytes: usize,
     disk: SimulatedDisk,
     store: Store,
     shown: Store,
@@ -63,6 +67,7 @@ impl Node {
             may_trail: true,
             flush_sync: true,
             packs_blocks: false,
+            log_tail_bytes: LOG_TAIL_BYTES,
             disk,
             store: Store::default(),
             shown: Store::default(),
@@ -125,6 +130,21 @@ impl Node {
         self.damage.is_some()
     }
 
+    /// Flips a bit in the log record that contains `text`. The process may be running.
+    pub async fn corrupt_record(&self, text: &[u8]) {
+        let logs = self.disk.files().into_iter();
+        let mut logs = logs.filter(|path| path.extension().is_some_and(|kind| kind == "log"));
+        let found = logs.find_map(|log| {
+            let bytes = self.disk.content(&log)?;
+            let at = bytes.windows(text.len()).position(|window| window == text)?;
+            Some((log, at as u64))
+        });
+        let (log, at) = found.expect("a log file has the text");
+        let file = self.disk.open(&log).await.expect("the file exists");
+        let flipped = Bytes::from(vec![text[0] ^ 1]);
+        file.write_at(at, &[flipped]).await.expect("the disk works");
+    }
+
     /// Drops the last entry from the disk although it was fsynced. The process must be stopped.
     pub fn lose_last_entry(&self) {
         let (log, end) = self.log_end().expect("a log");
@@ -170,7 +190,7 @@ impl Node {
             folder: PathBuf::from("/group"),
             timing: Timing::default(),
             log_file_bytes: LOG_FILE_BYTES,
-            log_tail_bytes: LOG_TAIL_BYTES,
+            log_tail_bytes: self.log_tail_bytes,
             flush_sync: self.flush_sync,
         };
         let (disk, replica_transport) = (self.disk.clone(), transport.clone());

@@ -5,6 +5,7 @@
 mod async_flush;
 mod batching;
 mod elections;
+mod unreadable_entry;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
