@@ -64,6 +64,12 @@ impl DiskUsage {
         (by_percent.div_ceil(100) as u64).max(self.free_bytes_min())
     }
 
+    /// Returns how much reclaimable space justifies work by one of `replicas` while the disk is not under pressure. That space
+    /// counts as used when the controllers look for a node with room for a replica.
+    pub fn reclaimable_bytes_min(self, replicas: usize) -> u64 {
+        (self.free_bytes() / 8 / replicas.max(1) as u64).max(1 << 20)
+    }
+
     fn free_bytes_min(self) -> u64 {
         FREE_BYTES_MIN.min(self.total_bytes / 4)
     }
@@ -194,6 +200,15 @@ mod tests {
             assert!(short.rejects_sends(&policy) && !short.is_under_pressure(&policy));
             assert_eq!(short.usable_bytes(&policy), 0);
         }
+    }
+
+    #[test]
+    fn replicas_share_the_space_that_may_stay_unreclaimed() {
+        let mibs = |(free, replicas)| mib(20_480, free).reclaimable_bytes_min(replicas) >> 20;
+        assert_eq!(
+            [(16_384, 0), (16_384, 4), (2_048, 4), (16, 5)].map(mibs),
+            [2_048, 512, 64, 1]
+        );
     }
 
     #[test]

@@ -36,6 +36,21 @@ pub struct ArchiveCompaction {
     /// Keys up to this one have been scanned.
     keys_to: Vec<u8>,
     backoff: SweepBackoff,
+    pinned: PinnedTables,
+}
+
+/// Tracks the tables that only checkpoints have.
+#[derive(Default)]
+struct PinnedTables {
+    /// What the last renewal left. Without hard links, a checkpoint is a copy that shares no table with the store.
+    residue_bytes: u64,
+}
+
+impl PinnedTables {
+    fn has_grown(&mut self, bytes: u64, bytes_min: u64) -> bool {
+        self.residue_bytes = self.residue_bytes.min(bytes);
+        bytes - self.residue_bytes >= bytes_min
+    }
 }
 
 /// Backs off exponentially while sweeps remove nothing. Keys are sorted by hash, so a batch is a sample of all of them.
@@ -75,13 +90,21 @@ impl Task<OnReplica> for ArchiveCompaction {
 
     async fn round(&mut self, scope: &Arc<OnReplica>) -> Outcome {
         let OnReplica { broker, replica } = &**scope;
-        let compacted = sweep_and_compact(&broker.settings.data, replica, self).await;
+        let (data, replicas) = (&broker.settings.data, broker.replicas.all().len());
+        let bytes_min = DiskUsage::of(data).map_or(u64::MAX / 2, |disk| disk.reclaimable_bytes_min(replicas));
+        let compacted = sweep_and_compact(data, replica, bytes_min, self).await;
         compacted.context("failed to compact archive")?;
         Ok(Next::Interval)
     }
 }
 
-async fn sweep_and_compact(data: &Path, replica: &Replica, progress: &mut ArchiveCompaction) -> io::Result<()> {
+/// `bytes_min` is the reclaimable space that matters on this disk.
+async fn sweep_and_compact(
+    data: &Path,
+    replica: &Replica,
+    bytes_min: u64,
+    progress: &mut ArchiveCompaction,
+) -> io::Result<()> {
     let is_under_pressure = replica.disk_pressure_at.lock().is_some();
     if is_under_pressure {
         progress.backoff = SweepBackoff::default();
@@ -93,10 +116,17 @@ async fn sweep_and_compact(data: &Path, replica: &Replica, progress: &mut Archiv
     let usage = replica.read_state(StateReader::archive_usage).await?;
     let is_due = match is_under_pressure {
         true => usage.would_reclaim(PRESSURE_RECLAIMABLE_BYTES_MIN, &progress.usage),
-        false => usage.should_compact(&progress.usage),
+        false => usage.should_compact(&progress.usage) || usage.would_reclaim(bytes_min, &progress.usage),
     };
     if is_due && reclaim(data, replica).await? {
         progress.usage = replica.read_state(StateReader::archive_usage).await?;
+    }
+    // RocksDB's own compactions leave tables to the checkpoints too, and a quiet Raft group never replaces those.
+    let pinned_bytes = replica.read_state(StateReader::pinned_bytes).await?;
+    if progress.pinned.has_grown(pinned_bytes, bytes_min) {
+        replica.state.release_pinned_files();
+        renew_checkpoints(replica).await?;
+        progress.pinned.residue_bytes = replica.read_state(StateReader::pinned_bytes).await?;
     }
     Ok(())
 }
@@ -164,5 +194,12 @@ mod tests {
         let (rounds, thousands) = (sweeps.map(|(rounds, _)| rounds), sweeps.map(|(_, keys)| keys / 1_000));
         assert_eq!(thousands, [10, 1, 1, 1, 1, 1, 1, 1, 10, 10, 1]);
         assert_eq!(rounds, [1, 2, 4, 8, 16, 32, 64, 64, 1, 1, 2]);
+    }
+
+    #[test]
+    fn checkpoints_are_not_renewed_again_for_what_a_renewal_left() {
+        let mut pinned = PinnedTables { residue_bytes: 100 };
+        let grown = [100, 109, 110, 40, 50].map(|bytes| pinned.has_grown(bytes, 10));
+        assert_eq!(grown, [false, false, true, false, true]);
     }
 }
