@@ -205,22 +205,30 @@ fn release(stage: &mut Stage<'_>, backlogs: &[Backlog]) -> Result<()> {
     })
 }
 
+/// Expired messages use disk space until half of their log file has expired. If that may be why a disk is over its limit, the manual
+/// asks for a shorter retention. Returns whether the backlogs were released.
+pub fn release_if_over_limit(stage: &mut Stage<'_>, backlogs: &[Backlog]) -> Result<bool> {
+    let cluster = stage.get(Site::Main, "/v1/cluster")?;
+    let is_over_limit = items(&cluster["warnings"]).any(|warning| warning["kind"] == "disk_over_limit");
+    if !(is_over_limit && backlogs.last().is_some_and(|last| last.may_share_files)) {
+        return Ok(false);
+    }
+    stage.trace_disks();
+    stage.cluster.trace.add(
+        "operator",
+        "shortens a retention, because expired messages break the rule",
+    );
+    release(stage, backlogs).map(|()| true)
+}
+
 /// The data now fits into the disks less their reserve, so all backlogs must arrive and sends must work. Once released, they must
 /// leave the disks.
 pub fn end_backlogs(stage: &mut Stage<'_>) -> Result<()> {
     let backlogs = std::mem::take(&mut stage.backlogs);
     if let Err(error) = await_arrival(stage, &backlogs) {
-        // Expired messages use disk space until half of their log file has expired. The manual then asks for a shorter retention.
-        let cluster = stage.get(Site::Main, "/v1/cluster")?;
-        let is_over_limit = items(&cluster["warnings"]).any(|warning| warning["kind"] == "disk_over_limit");
-        if !(is_over_limit && backlogs.last().is_some_and(|last| last.may_share_files)) {
+        if !release_if_over_limit(stage, &backlogs)? {
             return Err(error);
         }
-        stage.cluster.trace.add(
-            "operator",
-            "shortens a retention, because expired messages break the rule",
-        );
-        release(stage, &backlogs)?;
         await_arrival(stage, &backlogs)?;
     }
     release(stage, &backlogs)?;

@@ -29,7 +29,7 @@ pub fn settle(stage: &mut Stage<'_>) -> Result<()> {
         disks::remove_foreign_data(stage)?;
     }
     if let Err(error) = complete_replicas(stage) {
-        if !enlarge_disks_for_quorum(stage)? {
+        if !enlarge_disks_for_quorum(stage)? && !make_room_for_replicas(stage)? {
             return Err(error);
         }
         complete_replicas(stage)?;
@@ -79,6 +79,14 @@ fn enlarge_disks_for_quorum(stage: &mut Stage<'_>) -> Result<bool> {
         stage.cluster.machines.process(*node).volume.enlarge()?;
     }
     Ok(!short.is_empty())
+}
+
+/// Applies the remedy for a disk over its limit, if the cluster also reports that a replica has nowhere to go.
+fn make_room_for_replicas(stage: &mut Stage<'_>) -> Result<bool> {
+    let cluster = stage.get(Site::Main, "/v1/cluster")?;
+    let mut messages = items(&cluster["warnings"]).filter_map(|warning| warning["message"].as_str());
+    let lacks_room = messages.any(|message| message.contains("no node has room"));
+    Ok(lacks_room && disks::release_if_over_limit(stage, &stage.backlogs.clone())?)
 }
 
 /// Takes the steps that the state of the cluster calls for. Fails while a lost node is still a member.

@@ -366,8 +366,20 @@ impl<'a> Stage<'a> {
         })
     }
 
-    /// Adds the Raft groups, moves and queues of the main site to the trace, to explain a failure.
+    /// Adds to the trace how full the disks of the main site are.
+    pub fn trace_disks(&mut self) {
+        let limit = self.cluster.policy.disk_used_percent_max;
+        for node in self.cluster.present_nodes() {
+            if let Ok(percent) = self.cluster.machines.process(node).volume.used_percent() {
+                let line = format!("the disk of n{node} is {percent} % full, with a limit of {limit} %");
+                self.cluster.trace.add("layout", line);
+            }
+        }
+    }
+
+    /// Adds the disks, Raft groups, moves and queues of the main site to the trace, to explain a failure.
     pub fn trace_layout(&mut self) {
+        self.trace_disks();
         let topics = self.world.state.lock().topics.clone();
         let existing = topics
             .iter()
