@@ -38,6 +38,7 @@ async fn with_corrupt_leader(seed: u64) -> (Network, Vec<Node>) {
     for value in [filler.clone(), vec![Bytes::from(CORRUPT)], filler].concat() {
         group(&nodes[0]).propose(vec![value]).await.expect("stored");
     }
+    // The live follower must apply these entries before it can trim them.
     SimRuntime::sleep(Duration::from_secs(1)).await;
     nodes[0].corrupt_record(CORRUPT).await;
     (network, nodes)
@@ -48,6 +49,7 @@ async fn assert_all_have_the_data(nodes: &[Node]) {
     assert_eq!(group(&nodes[0]).damage(), (1, 0));
     assert_eq!(group(&nodes[0]).status().closed, None);
     write(&nodes[elected(nodes).await]).await;
+    // Many heartbeats, by which the followers learn of the commit.
     SimRuntime::sleep(Duration::from_secs(1)).await;
     assert_eq!(nodes[1].image().frames.len(), 23);
     assert!(nodes.iter().all(|node| node.image() == nodes[1].image()));
@@ -73,6 +75,7 @@ fn a_lost_replica_is_replaced_although_the_other_follower_has_trimmed_the_entry(
                     .await
                     .is_err()
                 {
+                    // A leader refuses at once during a transfer, and virtual time passes only while all tasks wait.
                     SimRuntime::sleep(Duration::from_millis(100)).await;
                 }
             });
